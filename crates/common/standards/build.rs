@@ -7,14 +7,21 @@ use std::{env, fs, io};
 fn collect(dir: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
-        if path.is_dir() { collect(&path, files)? } else { files.push(path) }
+        if path.is_dir() {
+            collect(&path, files)?
+        } else {
+            files.push(path)
+        }
     }
     Ok(())
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let (root, mut files, mut code) =
-        (Path::new("../../../standards").canonicalize()?, Vec::new(), String::new());
+    let (root, mut files, mut code) = (
+        Path::new("../../../standards").canonicalize()?,
+        Vec::new(),
+        String::new(),
+    );
     println!("cargo::rerun-if-changed={}", root.display());
     collect(&root, &mut files)?;
     files.sort();
@@ -26,5 +33,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             file.to_string_lossy()
         )?;
     }
-    Ok(fs::write(Path::new(&env::var("OUT_DIR")?).join("built_in.rs"), format!("&[{code}]"))?)
+    Ok(fs::write(
+        Path::new(&env::var("OUT_DIR")?).join("built_in.rs"),
+        format!("&[{code}]"),
+    )?)
 }

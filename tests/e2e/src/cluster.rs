@@ -71,9 +71,12 @@ impl Cluster {
     /// Like [`Self::prepare`] with a witness, for [`Self::up_ha`].
     pub fn prepare_with_witness() -> Result<Self, Failure> {
         let cluster = Self::prepare()?.with_fast_failover()?;
-        let witness =
-            format!("witness: {{ name: {WITNESS}, network: {}.14.0/24 }}\n", cluster.networks.prefix);
-        let mut text = fs::read_to_string(cluster.manifest()).map_err(failed("read the manifest"))?;
+        let witness = format!(
+            "witness: {{ name: {WITNESS}, network: {}.14.0/24 }}\n",
+            cluster.networks.prefix
+        );
+        let mut text =
+            fs::read_to_string(cluster.manifest()).map_err(failed("read the manifest"))?;
         text.push_str(&witness);
         fs::write(cluster.manifest(), text).map_err(failed("write the manifest"))?;
         Ok(cluster)
@@ -86,12 +89,19 @@ impl Cluster {
 
     /// An empty data directory for another host of this platform. This cluster's monitor includes its replicas.
     pub fn another_machine(&self) -> Result<Self, Failure> {
-        let networks = Networks { prefix: self.networks.prefix.clone(), launchers: Vec::new(), claim: None };
-        Self::create(self.bin_dir.clone(), None, networks).inspect(|other| self.primaries.add(&other.data))
+        let networks = Networks {
+            prefix: self.networks.prefix.clone(),
+            launchers: Vec::new(),
+            claim: None,
+        };
+        Self::create(self.bin_dir.clone(), None, networks)
+            .inspect(|other| self.primaries.add(&other.data))
     }
 
     fn create(bin_dir: PathBuf, lock: Option<File>, networks: Networks) -> Result<Self, Failure> {
-        let dir = tempfile::Builder::new().prefix("dujiang-cluster-").tempdir();
+        let dir = tempfile::Builder::new()
+            .prefix("dujiang-cluster-")
+            .tempdir();
         let dir = dir.map_err(failed("create a temporary directory"))?;
         // Under root, PostgreSQL runs as another user that must traverse this directory.
         let open = fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755));
@@ -100,7 +110,15 @@ impl Cluster {
         let reaper = reaper(&bin_dir, &data).map_err(failed("start the reaper"))?;
         let text = manifest(&networks, None);
         let primaries = PrimaryMonitor::start(&data);
-        let cluster = Self { dir: Some(dir), data, networks, bin_dir, reaper, primaries, _lock: lock };
+        let cluster = Self {
+            dir: Some(dir),
+            data,
+            networks,
+            bin_dir,
+            reaper,
+            primaries,
+            _lock: lock,
+        };
         fs::write(cluster.manifest(), text).map_err(failed("write the manifest"))?;
         Ok(cluster)
     }
@@ -137,14 +155,19 @@ impl Cluster {
     pub async fn up_ha(self) -> Result<Self, Failure> {
         let cluster = self;
         let manifest = cluster.manifest();
-        cluster.dujiang(&["up", "--detach", "--ha", "-f", &manifest.to_string_lossy()]).await?;
+        cluster
+            .dujiang(&["up", "--detach", "--ha", "-f", &manifest.to_string_lossy()])
+            .await?;
         cluster.wait_healthy().await?;
         Ok(cluster)
     }
 
     /// Path of the manifest.
     pub fn manifest(&self) -> PathBuf {
-        self.dir.as_ref().map_or(&*self.data, TempDir::path).join("manifest.yaml")
+        self.dir
+            .as_ref()
+            .map_or(&*self.data, TempDir::path)
+            .join("manifest.yaml")
     }
 
     /// The data directory.
@@ -166,7 +189,9 @@ impl Cluster {
     pub async fn up(&self) -> Result<(), Failure> {
         let manifest = self.manifest();
         let manifest = manifest.to_string_lossy();
-        self.dujiang(&["up", "--filename", &manifest, "--detach", "-o", "json"]).await.map(drop)
+        self.dujiang(&["up", "--filename", &manifest, "--detach", "-o", "json"])
+            .await
+            .map(drop)
     }
 
     /// `dujiang down`.
@@ -183,13 +208,20 @@ impl Cluster {
         }
         let (command, status) = (args.join(" "), output.status.to_string());
         let output = format!("{}{}", text(&output.stderr), text(&output.stdout));
-        Err(Failure::failed(format!("dujiang {command} ended with {status}: {output}")))
+        Err(Failure::failed(format!(
+            "dujiang {command} ended with {status}: {output}"
+        )))
     }
 
     /// Builds a `dujiang` command for this platform.
     pub fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(self.bin_dir.join("dujiang"));
-        command.arg("--data").arg(&self.data).args(args).stdin(Stdio::null()).kill_on_drop(true);
+        command
+            .arg("--data")
+            .arg(&self.data)
+            .args(args)
+            .stdin(Stdio::null())
+            .kill_on_drop(true);
         command
     }
 
@@ -208,12 +240,17 @@ impl Cluster {
     /// Removes the data directory and the shared memory segments of killed databases.
     fn purge(&self) -> io::Result<()> {
         let mut command = process::Command::new(self.bin_dir.join("dujiang"));
-        command.args(["down", "--purge", "--yes", "--data"]).arg(&self.data).stdin(Stdio::null());
+        command
+            .args(["down", "--purge", "--yes", "--data"])
+            .arg(&self.data)
+            .stdin(Stdio::null());
         let output = command.output()?;
         if output.status.success() {
             return Ok(());
         }
-        Err(io::Error::other(String::from_utf8_lossy(&output.stderr).into_owned()))
+        Err(io::Error::other(
+            String::from_utf8_lossy(&output.stderr).into_owned(),
+        ))
     }
 
     /// Main address of the data center at index `number` of [`DATA_CENTERS`].
@@ -223,12 +260,16 @@ impl Cluster {
 
     /// Waits until every unit serves with all replicas in its sync set.
     pub async fn wait_healthy(&self) -> Result<Status, Failure> {
-        self.control()?.wait_for(TIMEOUT, |status| Goal::Healthy.unmet(status)).await
+        self.control()?
+            .wait_for(TIMEOUT, |status| Goal::Healthy.unmet(status))
+            .await
     }
 
     /// Waits until every unit serves.
     pub async fn wait_serving(&self) -> Result<Status, Failure> {
-        self.control()?.wait_for(TIMEOUT, |status| Goal::Serving.unmet(status)).await
+        self.control()?
+            .wait_for(TIMEOUT, |status| Goal::Serving.unmet(status))
+            .await
     }
 
     /// The bank's endpoints and credentials.
@@ -238,7 +279,12 @@ impl Cluster {
 
     /// Starts a bank load that runs until stopped.
     pub async fn load(&self, rate: u32, mix: Mix, seed: u64) -> Result<Load<Request>, Failure> {
-        workload::start(&Options::new(self.environment()?, self.journal(), rate, seed), ACCOUNTS, mix).await
+        workload::start(
+            &Options::new(self.environment()?, self.journal(), rate, seed),
+            ACCOUNTS,
+            mix,
+        )
+        .await
     }
 
     /// Starts a list-append load that runs until stopped and then reads every list.
@@ -256,12 +302,18 @@ impl Cluster {
 
     /// Checks the history of all list-append loads.
     pub fn verify_lists(&self) -> Result<ListsReport, Failure> {
-        Ok(lists::check(&Journal::read(&self.data.with_file_name(LISTS_JOURNAL))?))
+        Ok(lists::check(&Journal::read(
+            &self.data.with_file_name(LISTS_JOURNAL),
+        )?))
     }
 
     /// Options for a drill of the bank at 60 operations per second that appends to [`Self::journal`].
     pub fn drill_options(&self, seed: u64, duration: Duration) -> dujiang_drill::Options {
-        let load = LoadSpec { rate: 20, keys: ACCOUNTS, seed };
+        let load = LoadSpec {
+            rate: 20,
+            keys: ACCOUNTS,
+            seed,
+        };
         dujiang_drill::Options {
             load,
             duration: Some(duration),
@@ -288,8 +340,17 @@ impl Cluster {
     /// Like [`Self::verify`] with the database endpoints of `environment`.
     pub async fn verify_through(&self, environment: &Environment) -> Result<Report, Failure> {
         let journal = Journal::read(&self.journal())?;
-        let options = verify::Options { complete_history: true, ..verify::Options::default() };
-        let report = verify::verify(&UnitSource::all(environment), Some(&journal), options, |_| {}).await?;
+        let options = verify::Options {
+            complete_history: true,
+            ..verify::Options::default()
+        };
+        let report = verify::verify(
+            &UnitSource::all(environment),
+            Some(&journal),
+            options,
+            |_| {},
+        )
+        .await?;
         violations::record(&report.violations);
         Ok(report)
     }
@@ -297,7 +358,10 @@ impl Cluster {
     /// Running processes of one kind, optionally in one data center.
     pub fn processes(&self, kind: &Kind, dc: Option<&DcId>) -> Result<Vec<Process>, Failure> {
         let matches = processes::find(&self.data, dc).map_err(failed("look for processes"))?;
-        Ok(matches.into_iter().filter(|process| process.kind == *kind).collect())
+        Ok(matches
+            .into_iter()
+            .filter(|process| process.kind == *kind)
+            .collect())
     }
 
     /// The postmaster of a replica, if it is running.
@@ -336,15 +400,25 @@ fn reaper(bin_dir: &Path, data: &Path) -> io::Result<Child> {
     // The kernel closes the pipe when the test process exits.
     let script = "cat >/dev/null; exec \"$0\" down --purge --yes --data \"$1\"";
     let mut command = process::Command::new("setsid");
-    command.args(["sh", "-c", script]).arg(bin_dir.join("dujiang")).arg(data);
-    command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()
+    command
+        .args(["sh", "-c", script])
+        .arg(bin_dir.join("dujiang"))
+        .arg(data);
+    command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
 }
 
 /// Waits until no other test platform of this user runs, because two would starve each other of CPU. The
 /// kernel releases the lock on exit.
 pub fn exclusive_lock() -> io::Result<File> {
     let name = format!("dujiang-test-platform-{}.lock", nix::unistd::geteuid());
-    let file = File::options().create(true).append(true).open(std::env::temp_dir().join(name))?;
+    let file = File::options()
+        .create(true)
+        .append(true)
+        .open(std::env::temp_dir().join(name))?;
     file.lock()?;
     Ok(file)
 }
@@ -357,7 +431,11 @@ fn claim_networks() -> Result<Networks, Failure> {
         let net = u8::try_from(SECOND_OCTETS.start + (first + step) % count).unwrap_or(u8::MAX);
         if let Ok(claim) = TcpListener::bind((format!("127.{net}.0.1"), CLAIM_PORT)) {
             let prefix = format!("127.{net}");
-            return Ok(Networks { prefix, launchers: Vec::new(), claim: Some(claim) });
+            return Ok(Networks {
+                prefix,
+                launchers: Vec::new(),
+                claim: Some(claim),
+            });
         }
     }
     Err(Failure::failed("all loopback networks are in use"))
@@ -381,16 +459,30 @@ fn binaries() -> Result<PathBuf, Failure> {
 fn build() -> Result<PathBuf, String> {
     // Tests are in TARGET/PROFILE/deps, binaries in TARGET/PROFILE.
     let test = std::env::current_exe().map_err(|e| e.to_string())?;
-    let dir = test.parent().ok_or("the test binary has no parent directory")?;
-    let profile = if dir.ends_with("deps") { dir.parent() } else { Some(dir) };
+    let dir = test
+        .parent()
+        .ok_or("the test binary has no parent directory")?;
+    let profile = if dir.ends_with("deps") {
+        dir.parent()
+    } else {
+        Some(dir)
+    };
     let profile = profile.ok_or("the test is not in a target directory")?;
-    let target = profile.parent().ok_or("the test is not in a target directory")?;
-    let mut command = process::Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command.args(["build", "--quiet", "--workspace", "--bins", "--target-dir"]).arg(target);
+    let target = profile
+        .parent()
+        .ok_or("the test is not in a target directory")?;
+    let mut command =
+        process::Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    command
+        .args(["build", "--quiet", "--workspace", "--bins", "--target-dir"])
+        .arg(target);
     if profile.ends_with("release") {
         command.arg("--release");
     }
-    let output = command.current_dir(env!("CARGO_MANIFEST_DIR")).output().map_err(|e| e.to_string())?;
+    let output = command
+        .current_dir(env!("CARGO_MANIFEST_DIR"))
+        .output()
+        .map_err(|e| e.to_string())?;
     if output.status.success() {
         Ok(profile.to_owned())
     } else {

@@ -38,30 +38,58 @@ pub fn move_leader(cluster: &Cluster, dc: &DcId) -> io::Result<()> {
         .map(|(number, name)| (name, format!("https://{}:2379", cluster.host(number))))
         .collect();
     let all = endpoints.values().cloned().collect::<Vec<_>>().join(",");
-    let output = etcdctl(cluster, &all, &["endpoint", "status", "--write-out", "json"])?;
+    let output = etcdctl(
+        cluster,
+        &all,
+        &["endpoint", "status", "--write-out", "json"],
+    )?;
     let members: Vec<Member> = serde_json::from_slice(&output)?;
     let id = |member: &Member| member.status.header.member_id;
-    let target = members.iter().find(|member| endpoints.get(dc.as_str()) == Some(&member.endpoint));
-    let leader = members.iter().find(|member| id(member) == member.status.leader);
+    let target = members
+        .iter()
+        .find(|member| endpoints.get(dc.as_str()) == Some(&member.endpoint));
+    let leader = members
+        .iter()
+        .find(|member| id(member) == member.status.leader);
     match (target, leader) {
         (Some(target), Some(leader)) if id(target) == id(leader) => Ok(()),
-        (Some(target), Some(leader)) => {
-            etcdctl(cluster, &leader.endpoint, &["move-leader", &format!("{:x}", id(target))]).map(drop)
-        }
-        _ => Err(io::Error::other("etcd has no leader, or no member in the data center")),
+        (Some(target), Some(leader)) => etcdctl(
+            cluster,
+            &leader.endpoint,
+            &["move-leader", &format!("{:x}", id(target))],
+        )
+        .map(drop),
+        _ => Err(io::Error::other(
+            "etcd has no leader, or no member in the data center",
+        )),
     }
 }
 
 /// Runs etcdctl with a member's certificate.
 fn etcdctl(cluster: &Cluster, endpoints: &str, args: &[&str]) -> io::Result<Vec<u8>> {
-    let identity = cluster.data().join("dc").join(DATA_CENTERS[0]).join("identity");
+    let identity = cluster
+        .data()
+        .join("dc")
+        .join(DATA_CENTERS[0])
+        .join("identity");
     let (certificate, ca) = (identity.join("store.pem"), identity.join("store.ca"));
     let mut command = Command::new(ETCDCTL);
-    command.env("ETCDCTL_API", "3").args(["--endpoints", endpoints]).args(args);
-    command.arg("--cert").arg(&certificate).arg("--key").arg(&certificate).arg("--cacert").arg(ca);
+    command
+        .env("ETCDCTL_API", "3")
+        .args(["--endpoints", endpoints])
+        .args(args);
+    command
+        .arg("--cert")
+        .arg(&certificate)
+        .arg("--key")
+        .arg(&certificate)
+        .arg("--cacert")
+        .arg(ca);
     let output = command.output()?;
     if output.status.success() {
         return Ok(output.stdout);
     }
-    Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
+    Err(io::Error::other(
+        String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+    ))
 }

@@ -26,7 +26,10 @@ pub struct Networks {
 pub(crate) fn manifest(networks: &Networks, lists: Option<&[&str]>) -> String {
     use std::fmt::Write as _;
     let prefix = &networks.prefix;
-    let mut text = format!("platform: test-{}\ntiming: patient\n", prefix.replace('.', "-"));
+    let mut text = format!(
+        "platform: test-{}\ntiming: patient\n",
+        prefix.replace('.', "-")
+    );
     if !prefix.starts_with("127.") {
         text.push_str("allow_non_loopback: true\n");
     }
@@ -35,7 +38,11 @@ pub(crate) fn manifest(networks: &Networks, lists: Option<&[&str]>) -> String {
         let _ = writeln!(text, "  - name: {region}\n    data_centers:");
         for dc in dcs {
             let name = DATA_CENTERS[dc];
-            let _ = writeln!(text, "      - name: {name}\n        network: {prefix}.{}.0/24", 11 + dc);
+            let _ = writeln!(
+                text,
+                "      - name: {name}\n        network: {prefix}.{}.0/24",
+                11 + dc
+            );
             let _ = writeln!(text, "        gateway: {{ port: 8080, threads: 1 }}");
             if let Some(launcher) = networks.launchers.get(dc) {
                 let _ = writeln!(text, "        launcher: {launcher:?}");
@@ -100,7 +107,10 @@ pub(crate) fn manifest(networks: &Networks, lists: Option<&[&str]>) -> String {
     }
     text.push_str("units:\n");
     let slots = ["0-5460", "5461-10922", "10923-16383"];
-    let bank = DATA_CENTERS.iter().zip(slots).map(|(home, slots)| (BANK, *home, slots));
+    let bank = DATA_CENTERS
+        .iter()
+        .zip(slots)
+        .map(|(home, slots)| (BANK, *home, slots));
     let lists = lists.map(|_| (LISTS, DATA_CENTERS[0], "0-16383"));
     for (number, (application, home, slots)) in bank.chain(lists).enumerate() {
         let port = usize::from(DATABASE_PORT) + number;
@@ -137,11 +147,18 @@ mod tests {
             TARGET=$PWD "$0" moves unit-1"#;
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/drill");
         let mut command = Command::new("sh");
-        command.args(["-c", make]).arg(script).current_dir(dir.path()).env_remove("MANIFEST");
+        command
+            .args(["-c", make])
+            .arg(script)
+            .current_dir(dir.path())
+            .env_remove("MANIFEST");
         let output = command.output().unwrap();
         let manifest = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success(), "{output:?}");
-        assert!(manifest.contains(&format!("--first-day, \"{FIRST_DAY}\"")), "{manifest}");
+        assert!(
+            manifest.contains(&format!("--first-day, \"{FIRST_DAY}\"")),
+            "{manifest}"
+        );
         // A scheduled cut-off would close all past days before the drill starts.
         assert!(!manifest.contains("--cut-off"), "{manifest}");
     }

@@ -46,14 +46,21 @@ pub struct PrimaryMonitor(Arc<Mutex<History>>);
 impl PrimaryMonitor {
     /// Starts sampling the platform in the directory `data`, which need not exist yet.
     pub fn start(data: &Path) -> Self {
-        let history = Arc::new(Mutex::new(History { dirs: vec![data.to_owned()], ..History::default() }));
+        let history = Arc::new(Mutex::new(History {
+            dirs: vec![data.to_owned()],
+            ..History::default()
+        }));
         let weak = Arc::downgrade(&history);
         thread::spawn(move || {
             loop {
-                let Some(dirs) = weak.upgrade().map(|history| lock(&history).dirs.clone()) else { return };
+                let Some(dirs) = weak.upgrade().map(|history| lock(&history).dirs.clone()) else {
+                    return;
+                };
                 let replicas = scan(&dirs);
                 for _ in 0..SAMPLES_PER_SCAN {
-                    let Some(history) = weak.upgrade() else { return };
+                    let Some(history) = weak.upgrade() else {
+                        return;
+                    };
                     lock(&history).sample(&replicas);
                     thread::sleep(SAMPLE_INTERVAL);
                 }
@@ -111,7 +118,10 @@ impl History {
         let previous = std::mem::take(&mut self.open);
         for (unit, replicas) in replicas {
             let now = Timestamp::now();
-            let primaries: Vec<_> = replicas.iter().filter(|(_, pgdata)| is_primary(pgdata)).collect();
+            let primaries: Vec<_> = replicas
+                .iter()
+                .filter(|(_, pgdata)| is_primary(pgdata))
+                .collect();
             for (dc, _) in &primaries {
                 let key = (unit.clone(), dc.clone());
                 let index = previous.get(&key).copied().unwrap_or_else(|| {
@@ -127,21 +137,41 @@ impl History {
                 self.open.insert(key, index);
             }
             // Checked twice: the first primary may have stopped before the second was sampled.
-            if primaries.len() > 1 && primaries.iter().filter(|(_, pgdata)| is_primary(pgdata)).count() > 1 {
+            if primaries.len() > 1
+                && primaries
+                    .iter()
+                    .filter(|(_, pgdata)| is_primary(pgdata))
+                    .count()
+                    > 1
+            {
                 let dcs: Vec<_> = primaries.iter().map(|(dc, _)| dc.as_str()).collect();
-                self.conflicts.push(format!("{unit} has primaries in {} at {now}", dcs.join(" and ")));
+                self.conflicts.push(format!(
+                    "{unit} has primaries in {} at {now}",
+                    dcs.join(" and ")
+                ));
             }
         }
     }
 }
 
 fn scan(dirs: &[PathBuf]) -> Replicas {
-    let name = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let name = |path: &Path| {
+        path.file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned()
+    };
     let mut replicas = Replicas::new();
-    for dc_dir in dirs.iter().flat_map(|data| subdirs(&data.join("dc")).unwrap_or_default()) {
+    for dc_dir in dirs
+        .iter()
+        .flat_map(|data| subdirs(&data.join("dc")).unwrap_or_default())
+    {
         for replica in subdirs(&dc_dir.join("units")).unwrap_or_default() {
             if let (Ok(dc), Ok(unit)) = (DcId::new(name(&dc_dir)), UnitId::new(name(&replica))) {
-                replicas.entry(unit).or_default().push((dc, replica.join("pgdata")));
+                replicas
+                    .entry(unit)
+                    .or_default()
+                    .push((dc, replica.join("pgdata")));
             }
         }
     }
@@ -156,7 +186,9 @@ fn is_primary(pgdata: &Path) -> bool {
 
 fn cluster_state(pgdata: &Path) -> Option<u32> {
     let bytes = fs::read(pgdata.join("global/pg_control")).ok()?;
-    Some(u32::from_ne_bytes(bytes.get(STATE_OFFSET..STATE_OFFSET + 4)?.try_into().ok()?))
+    Some(u32::from_ne_bytes(
+        bytes.get(STATE_OFFSET..STATE_OFFSET + 4)?.try_into().ok()?,
+    ))
 }
 
 /// The PID file can be stale, so the process's working directory must match. A zombie has none.
@@ -178,7 +210,11 @@ mod tests {
         fs::create_dir_all(pgdata.join("global")).unwrap();
         let control = [&[0; STATE_OFFSET][..], &IN_PRODUCTION.to_ne_bytes()].concat();
         fs::write(pgdata.join("global/pg_control"), control).unwrap();
-        let process = Command::new("cat").current_dir(&pgdata).stdin(Stdio::piped()).spawn().unwrap();
+        let process = Command::new("cat")
+            .current_dir(&pgdata)
+            .stdin(Stdio::piped())
+            .spawn()
+            .unwrap();
         fs::write(pgdata.join("postmaster.pid"), process.id().to_string()).unwrap();
         process
     }

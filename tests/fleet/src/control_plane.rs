@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use dujiang_api::{DcId, PlatformId};
 use dujiang_client::Client;
-use dujiang_pki::{CaDirectory, CertificateAuthority, EtcdFiles, Identity, IssuancePolicy, Role, SpiffeId};
+use dujiang_pki::{
+    CaDirectory, CertificateAuthority, EtcdFiles, Identity, IssuancePolicy, Role, SpiffeId,
+};
 use dujiang_service::ports::free_port;
 use tempfile::TempDir;
 
@@ -61,14 +63,30 @@ impl ControlPlane {
         let (data, authorities) = (dir.path(), CaDirectory::of(dir.path()));
         authorities.prepare(&platform, IssuancePolicy::default())?;
         std::fs::write(data.join("secret"), "5".repeat(64))?;
-        let (member, bundle) =
-            (SpiffeId::in_dc(&platform, &DcId::new("a")?, Role::Store), data.join("store.pem"));
-        authorities.store()?.issue(&member, &[LOOPBACK])?.write(&bundle)?;
+        let (member, bundle) = (
+            SpiffeId::in_dc(&platform, &DcId::new("a")?, Role::Store),
+            data.join("store.pem"),
+        );
+        authorities
+            .store()?
+            .issue(&member, &[LOOPBACK])?
+            .write(&bundle)?;
         let [client, peer, url] = [(); 3].map(|()| format!("https://{LOOPBACK}:{}", free_port()));
         let mut etcd = Command::new("etcd");
-        etcd.args(["--name", "one", "--data-dir"]).arg(data.join("etcd"));
-        etcd.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
-        etcd.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
+        etcd.args(["--name", "one", "--data-dir"])
+            .arg(data.join("etcd"));
+        etcd.args([
+            "--listen-client-urls",
+            &client,
+            "--advertise-client-urls",
+            &client,
+        ]);
+        etcd.args([
+            "--listen-peer-urls",
+            &peer,
+            "--initial-advertise-peer-urls",
+            &peer,
+        ]);
         etcd.args(["--initial-cluster", &format!("one={peer}")])
             .args(EtcdFiles::of(&bundle)?.member_options());
         let etcd = Daemon::spawn(&mut etcd, &data.join("etcd.log"))?;
@@ -84,12 +102,21 @@ impl ControlPlane {
             &format!("etcd:{client}"),
         ]);
         let server = Daemon::spawn(server.arg("--data").arg(data), &data.join("control.log"))?;
-        Ok(Self { server, etcd, url, ca: Arc::new(authorities.platform()?), _dir: dir })
+        Ok(Self {
+            server,
+            etcd,
+            url,
+            ca: Arc::new(authorities.platform()?),
+            _dir: dir,
+        })
     }
 
     /// A client with its own connections, and a certificate for a SPIFFE path such as `operator/li`.
     pub(crate) fn client(&self, path: &str) -> Result<Client> {
         let name = format!("spiffe://{}/{path}", self.ca.platform()).parse()?;
-        Ok(Client::new(std::slice::from_ref(&self.url), &Identity::from_ca(self.ca.clone(), &name, &[])?)?)
+        Ok(Client::new(
+            std::slice::from_ref(&self.url),
+            &Identity::from_ca(self.ca.clone(), &name, &[])?,
+        )?)
     }
 }

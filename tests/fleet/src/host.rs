@@ -80,7 +80,10 @@ impl Host {
         let unit: Unit = event.json()?;
         let id = UnitId::new(unit.name())?;
         self.fleet.observe(&id, &unit);
-        lock(&self.units).get_mut(&id).ok_or("the host received another host's unit")?.0 = unit;
+        lock(&self.units)
+            .get_mut(&id)
+            .ok_or("the host received another host's unit")?
+            .0 = unit;
         self.changed.notify_one();
         Ok(())
     }
@@ -90,9 +93,14 @@ impl Host {
         let mut sequence = 0;
         while self.fleet.is_alive(&self.dc) {
             sequence += 1;
-            let request = self.agent.request(Method::POST, &path).body(&self.report(sequence));
-            let (response, _) =
-                tokio::join!(request.send(), timeout(AGENT_INTERVAL, self.changed.notified()));
+            let request = self
+                .agent
+                .request(Method::POST, &path)
+                .body(&self.report(sequence));
+            let (response, _) = tokio::join!(
+                request.send(),
+                timeout(AGENT_INTERVAL, self.changed.notified())
+            );
             response?.bytes().await?;
         }
         Ok(())
@@ -124,8 +132,15 @@ impl Host {
     async fn send_gateway_reports(&self, mut version: watch::Receiver<Revision>) -> Result<()> {
         let path = format!("/v1/gateways/{}/report", self.name);
         loop {
-            let report = GatewayReport { table: *version.borrow_and_update(), ..GatewayReport::default() };
-            self.gateway.request(Method::POST, &path).body(&GatewayReportRequest { report }).send().await?;
+            let report = GatewayReport {
+                table: *version.borrow_and_update(),
+                ..GatewayReport::default()
+            };
+            self.gateway
+                .request(Method::POST, &path)
+                .body(&GatewayReportRequest { report })
+                .send()
+                .await?;
             let _ = timeout(GATEWAY_INTERVAL, version.changed()).await;
         }
     }

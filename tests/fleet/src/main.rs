@@ -36,10 +36,17 @@ async fn main() -> Result<()> {
     let [_, dujiang, count] = &std::env::args().collect::<Vec<_>>()[..] else {
         return Err("usage: fleet DUJIANG HOSTS".into());
     };
-    let (control, count) = (ControlPlane::start(dujiang.as_ref())?, count.parse::<u32>()?);
+    let (control, count) = (
+        ControlPlane::start(dujiang.as_ref())?,
+        count.parse::<u32>()?,
+    );
     let operator = control.client("operator/bench")?;
-    let has_leader =
-        async || operator.get::<Status>("/v1/status").await.is_ok_and(|it| !it.leader.is_empty());
+    let has_leader = async || {
+        operator
+            .get::<Status>("/v1/status")
+            .await
+            .is_ok_and(|it| !it.leader.is_empty())
+    };
     wait_until("the control server leads", has_leader).await?;
     let names = create_resources(&operator, count).await?;
     let fleet = Arc::new(Fleet::default());
@@ -84,21 +91,29 @@ async fn wait_until(what: &str, condition: impl AsyncFn() -> bool) -> Result<()>
 /// Creates everything through the API, and returns each host with its data center.
 async fn create_resources(client: &Client, count: u32) -> Result<Vec<(HostId, DcId)>> {
     let put = async |key: String, spec: Value| {
-        client.request(Method::PUT, &format!("/v1/{key}")).body(&json!({"spec": spec})).send().await
+        client
+            .request(Method::PUT, &format!("/v1/{key}"))
+            .body(&json!({"spec": spec}))
+            .send()
+            .await
     };
     for (index, dc) in DATA_CENTERS.iter().enumerate() {
         let gateway = json!({"port": 8443, "threads": 1});
-        let spec = json!({"region": "r", "network": format!("10.{index}.0.0/16"), "gateway": gateway});
+        let spec =
+            json!({"region": "r", "network": format!("10.{index}.0.0/16"), "gateway": gateway});
         put(format!("datacenters/{dc}"), spec).await?;
     }
-    let application =
-        json!({"command": "shop", "data_centers": DATA_CENTERS, "instances": 1, "port": 9000, "routes": []});
+    let application = json!({"command": "shop", "data_centers": DATA_CENTERS, "instances": 1, "port": 9000, "routes": []});
     put("applications/shop".to_owned(), application).await?;
     let numbers = || (0..count).zip(DATA_CENTERS.iter().enumerate().cycle());
     let mut hosts = Vec::new();
     for (number, (index, dc)) in numbers() {
         let address = format!("10.{index}.{}.{}", number / 200, number % 200 + 1);
-        put(format!("hosts/h{number}"), json!({"dc": dc, "address": address})).await?;
+        put(
+            format!("hosts/h{number}"),
+            json!({"dc": dc, "address": address}),
+        )
+        .await?;
         hosts.push((HostId::new(format!("h{number}"))?, DcId::new(*dc)?));
     }
     for (number, (_, home)) in numbers() {
@@ -110,23 +125,34 @@ async fn create_resources(client: &Client, count: u32) -> Result<Vec<(HostId, Dc
 }
 
 async fn measure(control: &ControlPlane, operator: &Client, fleet: &Fleet) -> Result<Value> {
-    let all = |condition: fn(&Unit) -> bool| async move || lock(&fleet.units).values().all(condition);
+    let all =
+        |condition: fn(&Unit) -> bool| async move || lock(&fleet.units).values().all(condition);
     let is_replicated = |unit: &Unit| {
-        let has_both_standbys = unit.status.desired_set().is_some_and(|set| set.members.len() == 2);
+        let has_both_standbys = unit
+            .status
+            .desired_set()
+            .is_some_and(|set| set.members.len() == 2);
         unit.status.phase == Phase::Serving && unit.status.claims.len() == 1 && has_both_standbys
     };
     wait_until("all units are replicated", all(is_replicated)).await?;
-    let before: BTreeMap<_, _> =
-        lock(&fleet.units).iter().map(|(id, unit)| (id.clone(), unit.status.clone())).collect();
+    let before: BTreeMap<_, _> = lock(&fleet.units)
+        .iter()
+        .map(|(id, unit)| (id.clone(), unit.status.clone()))
+        .collect();
 
     let cpu_ms = || Result::Ok([control.server.cpu_ms()?, control.etcd.cpu_ms()?]);
     let (started, cpu_before) = (Instant::now(), cpu_ms()?);
     // Requests are sent on schedule, so that a stall counts for all that it delays.
-    let requests = (0..SAMPLES).zip(before.keys().cycle()).map(async |(number, unit)| {
-        sleep_until(started + POLL_INTERVAL * number).await;
-        let sent_at = Instant::now();
-        operator.get::<Unit>(&format!("/v1/units/{unit}")).await.map(|_| sent_at.elapsed())
-    });
+    let requests = (0..SAMPLES)
+        .zip(before.keys().cycle())
+        .map(async |(number, unit)| {
+            sleep_until(started + POLL_INTERVAL * number).await;
+            let sent_at = Instant::now();
+            operator
+                .get::<Unit>(&format!("/v1/units/{unit}"))
+                .await
+                .map(|_| sent_at.elapsed())
+        });
     let mut latencies = try_join_all(requests).await?;
     let (cpu_after, elapsed_ms) = (cpu_ms()?, u64::try_from(started.elapsed().as_millis())?);
     let [server_cpu, etcd_cpu] =
@@ -135,12 +161,21 @@ async fn measure(control: &ControlPlane, operator: &Client, fleet: &Fleet) -> Re
 
     let lost_at = Instant::now();
     fleet.is_victim_lost.store(true, Ordering::Relaxed);
-    wait_until("all failovers are decided", all(|unit| unit.status.home.as_str() != VICTIM)).await?;
+    wait_until(
+        "all failovers are decided",
+        all(|unit| unit.status.home.as_str() != VICTIM),
+    )
+    .await?;
     let decided = lost_at.elapsed();
-    wait_until("all units serve", all(|unit| unit.status.phase == Phase::Serving)).await?;
+    wait_until(
+        "all units serve",
+        all(|unit| unit.status.phase == Phase::Serving),
+    )
+    .await?;
     let units = lock(&fleet.units);
-    let (affected, others): (Vec<_>, Vec<_>) =
-        before.iter().partition(|(_, old)| old.home.as_str() == VICTIM);
+    let (affected, others): (Vec<_>, Vec<_>) = before
+        .iter()
+        .partition(|(_, old)| old.home.as_str() == VICTIM);
     Ok(json!({
         "server_millicores": server_cpu,
         "etcd_millicores": etcd_cpu,

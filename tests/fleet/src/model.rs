@@ -32,23 +32,41 @@ impl Fleet {
     }
 
     pub(crate) fn observe(&self, id: &UnitId, unit: &Unit) {
-        if let Some(known) =
-            lock(&self.units).get_mut(id).filter(|it| it.metadata.revision < unit.metadata.revision)
+        if let Some(known) = lock(&self.units)
+            .get_mut(id)
+            .filter(|it| it.metadata.revision < unit.metadata.revision)
         {
             known.clone_from(unit);
         }
     }
 
     /// The report of the unit's replica in `dc`. `primary_epoch` is the last epoch in which it was promoted.
-    pub(crate) fn report(&self, dc: &DcId, unit: &Unit, primary_epoch: &mut Option<Epoch>) -> ReplicaReport {
+    pub(crate) fn report(
+        &self,
+        dc: &DcId,
+        unit: &Unit,
+        primary_epoch: &mut Option<Epoch>,
+    ) -> ReplicaReport {
         let status = &unit.status;
         let state = if status.phase == Phase::Electing {
-            ReplicaState::Detached { epoch: status.epoch }
+            ReplicaState::Detached {
+                epoch: status.epoch,
+            }
         } else if status.home == *dc {
             *primary_epoch = Some(status.epoch);
-            let standby = StandbyReport { streaming: true, flushed: END_OF_WAL, lag_bytes: 0 };
-            let others = unit.spec.replicas.iter().filter(|other| *other != dc && self.is_alive(other));
-            let standbys = others.map(|other| (other.clone(), standby.clone())).collect();
+            let standby = StandbyReport {
+                streaming: true,
+                flushed: END_OF_WAL,
+                lag_bytes: 0,
+            };
+            let others = unit
+                .spec
+                .replicas
+                .iter()
+                .filter(|other| *other != dc && self.is_alive(other));
+            let standbys = others
+                .map(|other| (other.clone(), standby.clone()))
+                .collect();
             ReplicaState::Primary {
                 epoch: status.epoch,
                 open: true,
@@ -56,15 +74,24 @@ impl Fleet {
                 standbys,
             }
         } else {
-            ReplicaState::Following { from: status.home.clone(), epoch: status.epoch, streaming: true }
+            ReplicaState::Following {
+                from: status.home.clone(),
+                epoch: status.epoch,
+                streaming: true,
+            }
         };
         ReplicaReport {
             revision: unit.metadata.revision,
             epoch_seen: status.epoch,
-            data: DataState::Present { primary_epoch: *primary_epoch },
+            data: DataState::Present {
+                primary_epoch: *primary_epoch,
+            },
             health: ReplicaHealth::default(),
             state,
-            position: Some(Position { timeline: 1, flushed: END_OF_WAL }),
+            position: Some(Position {
+                timeline: 1,
+                flushed: END_OF_WAL,
+            }),
             replayed: Some(END_OF_WAL),
             promised_ms: 0,
             note: String::new(),

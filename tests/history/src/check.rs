@@ -55,7 +55,10 @@ pub enum HistoryError {
 impl std::fmt::Display for HistoryError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self::AppendedTwice { list, element } = self;
-        write!(f, "element {element} is appended to list {list} by two steps; elements have to be unique")
+        write!(
+            f,
+            "element {element} is appended to list {list} by two steps; elements have to be unique"
+        )
     }
 }
 
@@ -88,7 +91,8 @@ pub fn check(history: &[Transaction]) -> Result<Report, HistoryError> {
     findings.truncate(FINDINGS_MAX);
     let count = |outcome, happened| {
         let of = history.iter().zip(&observations.committed);
-        of.filter(|(transaction, has)| transaction.outcome == outcome && **has == happened).count()
+        of.filter(|(transaction, has)| transaction.outcome == outcome && **has == happened)
+            .count()
     };
     Ok(Report {
         committed: count(Outcome::Committed, true),
@@ -96,19 +100,30 @@ pub fn check(history: &[Transaction]) -> Result<Report, HistoryError> {
         unknown_committed: count(Outcome::Unknown, true),
         unknown_unseen: count(Outcome::Unknown, false),
         elements: observations.orders.values().map(Vec::len).sum(),
-        unread: history.iter().map(|transaction| unread(transaction, &observations)).sum(),
+        unread: history
+            .iter()
+            .map(|transaction| unread(transaction, &observations))
+            .sum(),
         findings,
     })
 }
 
 fn unread(transaction: &Transaction, observations: &Observations) -> usize {
-    let seen =
-        |list: &u64, element| observations.orders.get(list).is_some_and(|order| order.contains(element));
+    let seen = |list: &u64, element| {
+        observations
+            .orders
+            .get(list)
+            .is_some_and(|order| order.contains(element))
+    };
     let unread = transaction.steps.iter().filter(|step| match step {
         Step::Append { list, element } => !seen(list, element),
         Step::Read { .. } => false,
     });
-    if transaction.outcome == Outcome::Committed { unread.count() } else { 0 }
+    if transaction.outcome == Outcome::Committed {
+        unread.count()
+    } else {
+        0
+    }
 }
 
 /// One finding per strongly connected component. Edge kinds are added from the weakest isolation level up, so
@@ -121,10 +136,19 @@ fn round(
 ) -> Vec<(Finding, usize)> {
     for time in [false, true] {
         for (seen, missed) in [(false, false), (true, false), (true, true)] {
-            let allowed = Filter { excluded, write_read: seen, read_write: missed, time };
+            let allowed = Filter {
+                excluded,
+                write_read: seen,
+                read_write: missed,
+                time,
+            };
             let components = cycle::components(graph, allowed);
             let cycles = components.iter().filter_map(|component| {
-                let one = if missed { cycle::shortest_with_one_rw(graph, component, allowed) } else { None };
+                let one = if missed {
+                    cycle::shortest_with_one_rw(graph, component, allowed)
+                } else {
+                    None
+                };
                 one.or_else(|| cycle::shortest(graph, component, allowed))
             });
             let found: Vec<_> = cycles
@@ -142,13 +166,16 @@ fn round(
 }
 
 fn classify(cycle: &[Link], observations: &Observations) -> Anomaly {
-    let count = |wanted: fn(Dependency) -> bool| cycle.iter().filter(|link| wanted(link.dependency)).count();
+    let count = |wanted: fn(Dependency) -> bool| {
+        cycle.iter().filter(|link| wanted(link.dependency)).count()
+    };
     let missed = count(|dependency| matches!(dependency, Dependency::ReadWrite { .. }));
     if count(|dependency| matches!(dependency, Dependency::Time)) > 0 {
         let lost = cycle.iter().any(|link| match link.dependency {
-            Dependency::ReadWrite { list, element } => {
-                !observations.orders.get(&list).is_some_and(|o| o.contains(&element))
-            }
+            Dependency::ReadWrite { list, element } => !observations
+                .orders
+                .get(&list)
+                .is_some_and(|o| o.contains(&element)),
             _ => false,
         });
         return match missed {
@@ -157,7 +184,10 @@ fn classify(cycle: &[Link], observations: &Observations) -> Anomaly {
             _ => Anomaly::TimeContradicted,
         };
     }
-    match (missed, count(|dependency| matches!(dependency, Dependency::WriteRead { .. }))) {
+    match (
+        missed,
+        count(|dependency| matches!(dependency, Dependency::WriteRead { .. })),
+    ) {
         (0, 0) => Anomaly::DirtyWrite,
         (0, _) => Anomaly::CircularInformation,
         (1, _) if is_of_one_list(cycle) => Anomaly::LostUpdate,
@@ -170,8 +200,14 @@ fn classify(cycle: &[Link], observations: &Observations) -> Anomaly {
 fn is_of_one_list(cycle: &[Link]) -> bool {
     match cycle {
         [
-            Link { dependency: Dependency::ReadWrite { list: missed, .. }, .. },
-            Link { dependency: Dependency::WriteWrite { list, .. }, .. },
+            Link {
+                dependency: Dependency::ReadWrite { list: missed, .. },
+                ..
+            },
+            Link {
+                dependency: Dependency::WriteWrite { list, .. },
+                ..
+            },
         ] => missed == list,
         _ => false,
     }
@@ -179,7 +215,9 @@ fn is_of_one_list(cycle: &[Link]) -> bool {
 
 /// The transaction to exclude from further search: the writer of a lost append, otherwise the reader.
 fn culprit(cycle: &[Link], anomaly: Anomaly) -> usize {
-    let missed = cycle.iter().find(|link| matches!(link.dependency, Dependency::ReadWrite { .. }));
+    let missed = cycle
+        .iter()
+        .find(|link| matches!(link.dependency, Dependency::ReadWrite { .. }));
     match (missed, anomaly) {
         (Some(link), Anomaly::LostAppend) => link.to,
         (Some(link), _) => link.from,
@@ -188,8 +226,14 @@ fn culprit(cycle: &[Link], anomaly: Anomaly) -> usize {
 }
 
 fn explain(history: &[Transaction], anomaly: Anomaly, cycle: &[Link]) -> Finding {
-    let reason =
-        cycle.iter().map(|link| describe_edge(history, link.from, link.dependency, link.to)).collect();
+    let reason = cycle
+        .iter()
+        .map(|link| describe_edge(history, link.from, link.dependency, link.to))
+        .collect();
     let involved: Vec<usize> = cycle.iter().map(|link| link.from).collect();
-    Finding { anomaly, reasons: reason, transactions: direct::describe(history, &involved) }
+    Finding {
+        anomaly,
+        reasons: reason,
+        transactions: direct::describe(history, &involved),
+    }
 }

@@ -64,7 +64,8 @@ pub(crate) fn components(graph: &Graph, allowed: Filter<'_>) -> Vec<Vec<usize>> 
                 on_stack[node] = true;
             }
             let rest = graph.edges[node].iter().enumerate().skip(edge);
-            let mut usable = rest.filter(|(_, edge)| allowed.edge(edge.dependency) && allowed.node(edge.to));
+            let mut usable =
+                rest.filter(|(_, edge)| allowed.edge(edge.dependency) && allowed.node(edge.to));
             let mut descended = false;
             for (at, edge) in usable.by_ref() {
                 if index[edge.to] == UNSEEN {
@@ -84,7 +85,10 @@ pub(crate) fn components(graph: &Graph, allowed: Filter<'_>) -> Vec<Vec<usize>> 
                 low[*parent] = low[*parent].min(low[node]);
             }
             if low[node] == index[node] {
-                let at = open.iter().rposition(|other| *other == node).unwrap_or_default();
+                let at = open
+                    .iter()
+                    .rposition(|other| *other == node)
+                    .unwrap_or_default();
                 let component = open.split_off(at);
                 for member in &component {
                     on_stack[*member] = false;
@@ -99,9 +103,16 @@ pub(crate) fn components(graph: &Graph, allowed: Filter<'_>) -> Vec<Vec<usize>> 
 }
 
 /// The shortest cycle of a component, if there is one with these edges.
-pub(crate) fn shortest(graph: &Graph, component: &[usize], allowed: Filter<'_>) -> Option<Vec<Link>> {
+pub(crate) fn shortest(
+    graph: &Graph,
+    component: &[usize],
+    allowed: Filter<'_>,
+) -> Option<Vec<Link>> {
     let subgraph = Subgraph::new(graph, component);
-    let nodes = component.iter().filter(|node| **node < graph.transactions).take(STARTS_MAX);
+    let nodes = component
+        .iter()
+        .filter(|node| **node < graph.transactions)
+        .take(STARTS_MAX);
     let cycles = nodes.filter_map(|node| subgraph.path(*node, *node, allowed));
     cycles.min_by_key(Vec::len)
 }
@@ -114,13 +125,27 @@ pub(crate) fn shortest_with_one_rw(
 ) -> Option<Vec<Link>> {
     let subgraph = Subgraph::new(graph, component);
     let missed = component.iter().flat_map(|from| {
-        let edges =
-            graph.edges[*from].iter().filter(|edge| matches!(edge.dependency, Dependency::ReadWrite { .. }));
-        edges.filter(|edge| subgraph.inside[edge.to]).map(|edge| (*from, *edge))
+        let edges = graph.edges[*from]
+            .iter()
+            .filter(|edge| matches!(edge.dependency, Dependency::ReadWrite { .. }));
+        edges
+            .filter(|edge| subgraph.inside[edge.to])
+            .map(|edge| (*from, *edge))
     });
     let cycles = missed.take(STARTS_MAX).filter_map(|(from, edge)| {
-        let mut cycle = vec![Link { from, dependency: edge.dependency, to: edge.to }];
-        cycle.extend(subgraph.path(edge.to, from, Filter { read_write: false, ..allowed })?);
+        let mut cycle = vec![Link {
+            from,
+            dependency: edge.dependency,
+            to: edge.to,
+        }];
+        cycle.extend(subgraph.path(
+            edge.to,
+            from,
+            Filter {
+                read_write: false,
+                ..allowed
+            },
+        )?);
         Some(cycle)
     });
     cycles.min_by_key(Vec::len)
@@ -164,7 +189,11 @@ impl<'a> Subgraph<'a> {
                 if next < distance[edge.to] {
                     distance[edge.to] = next;
                     predecessors[edge.to] = Some((node, edge.dependency));
-                    if free { queue.push_front((next, edge.to)) } else { queue.push_back((next, edge.to)) }
+                    if free {
+                        queue.push_front((next, edge.to))
+                    } else {
+                        queue.push_back((next, edge.to))
+                    }
                 }
             }
         }
@@ -172,13 +201,22 @@ impl<'a> Subgraph<'a> {
     }
 
     /// Reconstructs the path, skipping time nodes.
-    fn links(&self, from: usize, to: usize, predecessors: &[Option<(usize, Dependency)>]) -> Vec<Link> {
+    fn links(
+        &self,
+        from: usize,
+        to: usize,
+        predecessors: &[Option<(usize, Dependency)>],
+    ) -> Vec<Link> {
         let mut links = Vec::new();
         let (mut end, mut node) = (to, to);
         while let Some((before, dependency)) = predecessors[node] {
             node = before;
             if node < self.graph.transactions {
-                links.push(Link { from: node, dependency, to: end });
+                links.push(Link {
+                    from: node,
+                    dependency,
+                    to: end,
+                });
                 end = node;
                 if node == from {
                     break;

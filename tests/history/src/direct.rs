@@ -32,8 +32,14 @@ pub(crate) struct Observations {
 impl Observations {
     /// Analyzes all reads and appends their anomalies to `findings`. `Err` is a (list, element) appended
     /// twice.
-    pub(crate) fn of(history: &[Transaction], findings: &mut Vec<Finding>) -> Result<Self, (u64, u64)> {
-        let mut observations = Self { writers: writers(history)?, ..Self::default() };
+    pub(crate) fn of(
+        history: &[Transaction],
+        findings: &mut Vec<Finding>,
+    ) -> Result<Self, (u64, u64)> {
+        let mut observations = Self {
+            writers: writers(history)?,
+            ..Self::default()
+        };
         // Reader, list, elements, and how many of them precede the reader's own appends.
         let mut seen: Vec<(usize, u64, &[u64], usize)> = Vec::new();
         for (index, transaction) in history.iter().enumerate() {
@@ -50,9 +56,15 @@ impl Observations {
         for (reader, list, elements, before) in seen.iter().copied() {
             let order = &observations.orders[&list];
             if order.starts_with(elements) {
-                observations.reads.push(Read { reader, list, len: before });
+                observations.reads.push(Read {
+                    reader,
+                    list,
+                    len: before,
+                });
             } else {
-                let longest = seen.iter().find(|(_, of, other, _)| *of == list && *other == &order[..]);
+                let longest = seen
+                    .iter()
+                    .find(|(_, of, other, _)| *of == list && *other == &order[..]);
                 let other = longest.map_or(reader, |(other, ..)| *other);
                 findings.push(Finding {
                     anomaly: Anomaly::IncompatibleOrder,
@@ -96,14 +108,17 @@ impl Observations {
             match step {
                 Step::Append { list, element } => views.entry(*list).or_default().1.push(*element),
                 Step::Read { seen: None, .. } => {}
-                Step::Read { list, seen: Some(elements) } => {
+                Step::Read {
+                    list,
+                    seen: Some(elements),
+                } => {
                     let (before, own) = views.entry(*list).or_default();
                     let Some(found) = elements
                         .strip_suffix(own.as_slice())
                         .filter(|found| before.is_none_or(|before| before == *found))
                     else {
-                        let expected =
-                            before.map_or("...".to_owned(), |before| Abbreviated(before).to_string());
+                        let expected = before
+                            .map_or("...".to_owned(), |before| Abbreviated(before).to_string());
                         findings.push(Finding {
                             anomaly: Anomaly::Internal,
                             reasons: vec![format!(
@@ -148,12 +163,17 @@ impl Observations {
             let writer = self.writers.get(&(list, *element)).copied();
             if !visited.insert(*element) {
                 let others: Vec<usize> = writer.into_iter().collect();
-                add(Anomaly::Duplicate, format!("{name} found {element} twice in list {list}"), &others);
+                add(
+                    Anomaly::Duplicate,
+                    format!("{name} found {element} twice in list {list}"),
+                    &others,
+                );
                 continue;
             }
             match writer {
                 None => {
-                    let reason = format!("{name} found {element} in list {list}, which was never appended");
+                    let reason =
+                        format!("{name} found {element} in list {list}, which was never appended");
                     add(Anomaly::Invented, reason, &[]);
                 }
                 Some(writer) if history[writer].outcome == Outcome::Failed => {
@@ -167,11 +187,14 @@ impl Observations {
             }
         }
         let Some(end) = found.last() else { return };
-        let Some(writer) = self.writers.get(&(list, *end)).copied() else { return };
+        let Some(writer) = self.writers.get(&(list, *end)).copied() else {
+            return;
+        };
         if writer != reader && last_append(&history[writer], list) != Some(*end) {
             let other = &history[writer].name;
-            let reason =
-                format!("{name} found list {list} ending with {end}, an intermediate state of {other}");
+            let reason = format!(
+                "{name} found list {list} ending with {end}, an intermediate state of {other}"
+            );
             add(Anomaly::IntermediateRead, reason, &[writer]);
         }
     }
@@ -180,7 +203,11 @@ impl Observations {
 /// Formats the given transactions, without duplicates.
 pub(crate) fn describe(history: &[Transaction], numbers: &[usize]) -> Vec<String> {
     let mut visited = HashSet::new();
-    numbers.iter().filter(|index| visited.insert(**index)).map(|index| history[*index].to_string()).collect()
+    numbers
+        .iter()
+        .filter(|index| visited.insert(**index))
+        .map(|index| history[*index].to_string())
+        .collect()
 }
 
 fn last_append(transaction: &Transaction, of: u64) -> Option<u64> {

@@ -36,7 +36,10 @@ pub(crate) struct Graph {
 
 impl Graph {
     pub(crate) fn of(history: &[Transaction], observations: &Observations) -> Self {
-        let mut graph = Self { edges: vec![Vec::new(); history.len()], transactions: history.len() };
+        let mut graph = Self {
+            edges: vec![Vec::new(); history.len()],
+            transactions: history.len(),
+        };
         let unordered = graph.appends(history, observations);
         graph.reads(observations, &unordered);
         graph.time(history, observations);
@@ -50,7 +53,11 @@ impl Graph {
     }
 
     /// Adds *ww* edges and returns the committed elements that no read has ordered.
-    fn appends(&mut self, history: &[Transaction], observations: &Observations) -> Vec<(u64, u64, usize)> {
+    fn appends(
+        &mut self,
+        history: &[Transaction],
+        observations: &Observations,
+    ) -> Vec<(u64, u64, usize)> {
         for (list, order) in &observations.orders {
             let happened = order.iter().filter_map(|element| {
                 let writer = observations.writers.get(&(*list, *element)).copied()?;
@@ -59,14 +66,31 @@ impl Graph {
             let happened: Vec<_> = happened.collect();
             for pair in happened.windows(2) {
                 let ((before, first), (then, second)) = (pair[0], pair[1]);
-                self.add(first, second, Dependency::WriteWrite { list: *list, before, then });
+                self.add(
+                    first,
+                    second,
+                    Dependency::WriteWrite {
+                        list: *list,
+                        before,
+                        then,
+                    },
+                );
             }
         }
         let mut unordered = Vec::new();
-        for (index, transaction) in history.iter().enumerate().filter(|(n, _)| observations.committed[*n]) {
+        for (index, transaction) in history
+            .iter()
+            .enumerate()
+            .filter(|(n, _)| observations.committed[*n])
+        {
             for step in &transaction.steps {
-                let Step::Append { list, element } = *step else { continue };
-                let order = observations.orders.get(&list).map_or(&[][..], Vec::as_slice);
+                let Step::Append { list, element } = *step else {
+                    continue;
+                };
+                let order = observations
+                    .orders
+                    .get(&list)
+                    .map_or(&[][..], Vec::as_slice);
                 if order.contains(&element) {
                     continue;
                 }
@@ -76,7 +100,15 @@ impl Graph {
                     observations.committed[writer].then_some((*before, writer))
                 });
                 if let Some((before, writer)) = last {
-                    self.add(writer, index, Dependency::WriteWrite { list, before, then: element });
+                    self.add(
+                        writer,
+                        index,
+                        Dependency::WriteWrite {
+                            list,
+                            before,
+                            then: element,
+                        },
+                    );
                 }
             }
         }
@@ -99,7 +131,14 @@ impl Graph {
                 self.add(reader, writer, Dependency::ReadWrite { list, element });
             } else {
                 for (_, element, writer) in unordered.iter().filter(|(of, ..)| *of == list) {
-                    self.add(reader, *writer, Dependency::ReadWrite { list, element: *element });
+                    self.add(
+                        reader,
+                        *writer,
+                        Dependency::ReadWrite {
+                            list,
+                            element: *element,
+                        },
+                    );
                 }
             }
         }
@@ -120,7 +159,11 @@ impl Graph {
                 self.add(first + place, first + place + 1, Dependency::Time);
             }
         }
-        for (index, transaction) in history.iter().enumerate().filter(|(n, _)| observations.committed[*n]) {
+        for (index, transaction) in history
+            .iter()
+            .enumerate()
+            .filter(|(n, _)| observations.committed[*n])
+        {
             let before = ends.partition_point(|(ended_us, _)| *ended_us < transaction.started_us);
             if before > 0 {
                 self.add(first + before - 1, index, Dependency::Time);

@@ -26,7 +26,10 @@ impl fmt::Display for Step {
         match self {
             Self::Append { list, element } => write!(f, "append {element} to list {list}"),
             Self::Read { list, seen: None } => write!(f, "read list {list}"),
-            Self::Read { list, seen: Some(seen) } => write!(f, "read list {list}: {}", Abbreviated(seen)),
+            Self::Read {
+                list,
+                seen: Some(seen),
+            } => write!(f, "read list {list}: {}", Abbreviated(seen)),
         }
     }
 }
@@ -39,11 +42,22 @@ const SHOWN: usize = 4;
 
 impl fmt::Display for Abbreviated<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let words = |elements: &[u64]| elements.iter().map(u64::to_string).collect::<Vec<_>>().join(" ");
+        let words = |elements: &[u64]| {
+            elements
+                .iter()
+                .map(u64::to_string)
+                .collect::<Vec<_>>()
+                .join(" ")
+        };
         match self.0.len() {
             0 => f.write_str("[]"),
             len if len <= 2 * SHOWN => write!(f, "[{}]", words(self.0)),
-            len => write!(f, "[{} ... {}]", words(&self.0[..SHOWN]), words(&self.0[len - SHOWN..])),
+            len => write!(
+                f,
+                "[{} ... {}]",
+                words(&self.0[..SHOWN]),
+                words(&self.0[len - SHOWN..])
+            ),
         }
     }
 }
@@ -77,7 +91,13 @@ pub struct Transaction {
 impl fmt::Display for Transaction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let steps: Vec<_> = self.steps.iter().map(Step::to_string).collect();
-        write!(f, "{} ({}; from {}", self.name, steps.join(", "), Seconds(self.started_us))?;
+        write!(
+            f,
+            "{} ({}; from {}",
+            self.name,
+            steps.join(", "),
+            Seconds(self.started_us)
+        )?;
         match self.outcome {
             Outcome::Committed => write!(f, " to {})", Seconds(self.ended_us)),
             Outcome::Failed => write!(f, " to {}, failed)", Seconds(self.ended_us)),

@@ -46,7 +46,10 @@ const RATE_LISTS: u32 = 5;
 /// isolated primary.
 const LOCAL_RATE: u32 = 2;
 /// Clients in an isolated data center give up early so that they do not delay the case.
-const LOCAL_RETRY: RetryPolicy = RetryPolicy { timeout: Duration::from_secs(2), attempts: 1 };
+const LOCAL_RETRY: RetryPolicy = RetryPolicy {
+    timeout: Duration::from_secs(2),
+    attempts: 1,
+};
 
 const REPORTED_VIOLATIONS_MAX: usize = 5;
 
@@ -67,7 +70,13 @@ pub enum Activity {
 
 impl Activity {
     /// The columns of the matrix.
-    pub const ALL: [Self; 5] = [Self::Idle, Self::Load, Self::Move, Self::Failover, Self::Rebuild];
+    pub const ALL: [Self; 5] = [
+        Self::Idle,
+        Self::Load,
+        Self::Move,
+        Self::Failover,
+        Self::Rebuild,
+    ];
 }
 
 impl fmt::Display for Activity {
@@ -102,13 +111,18 @@ pub struct CaseResult {
 impl CaseResult {
     /// Why the case proves nothing. A failure is always conclusive.
     pub fn inconclusive(&self) -> Option<&str> {
-        self.not_injected.as_deref().filter(|_| self.failures.is_empty())
+        self.not_injected
+            .as_deref()
+            .filter(|_| self.failures.is_empty())
     }
 }
 
 impl From<CaseError> for CaseResult {
     fn from(error: CaseError) -> Self {
-        Self { failures: vec![format!("the case was aborted: {}", chain(&*error))], ..Self::default() }
+        Self {
+            failures: vec![format!("the case was aborted: {}", chain(&*error))],
+            ..Self::default()
+        }
     }
 }
 
@@ -152,15 +166,35 @@ impl Testbed {
         lab.heal();
         let mut nets = lab.networks();
         let clock_dir = tempfile::tempdir()?.keep();
-        let clock = if extras.clock { Clock::create(&clock_dir)? } else { None };
+        let clock = if extras.clock {
+            Clock::create(&clock_dir)?
+        } else {
+            None
+        };
         if let (Some(clock), Some(launcher)) = (&clock, nets.launchers.first_mut()) {
             launcher.extend(clock.launcher());
         }
-        let cluster = Cluster::prepare_in(nets)?.with_lists(&[])?.with_fast_failover()?.up_ha().await?;
-        let disk = if extras.disk { Some(Disk::install(cluster.data(), &first_dc())?) } else { None };
+        let cluster = Cluster::prepare_in(nets)?
+            .with_lists(&[])?
+            .with_fast_failover()?
+            .up_ha()
+            .await?;
+        let disk = if extras.disk {
+            Some(Disk::install(cluster.data(), &first_dc())?)
+        } else {
+            None
+        };
         cluster.wait_healthy().await?;
         tunnels::open(lab, &cluster);
-        Ok(Self { injector: Injector { lab: lab.clone(), cluster, disk, clock }, seed })
+        Ok(Self {
+            injector: Injector {
+                lab: lab.clone(),
+                cluster,
+                disk,
+                clock,
+            },
+            seed,
+        })
     }
 
     fn cluster(&self) -> &Cluster {
@@ -177,7 +211,13 @@ impl Testbed {
         let bank = self.cluster().load(RATE, mix, self.seed).await?;
         let lists = self.cluster().load_lists(RATE_LISTS, self.seed)?;
         let gateways = self.cluster().environment()?.gateways;
-        let local = LocalClients::start(&self.injector.lab, &lists, gateways, LOCAL_RATE, LOCAL_RETRY);
+        let local = LocalClients::start(
+            &self.injector.lab,
+            &lists,
+            gateways,
+            LOCAL_RATE,
+            LOCAL_RETRY,
+        );
         Ok(Loads { bank, lists, local })
     }
 
@@ -188,13 +228,18 @@ impl Testbed {
         let control = self.cluster().control()?;
         let mut status = self.cluster().wait_healthy().await?;
         let both_leaders = fault == Fault::KillDataCenter;
-        let dc = DcId::new(&status.leader).ok().filter(|_| both_leaders).unwrap_or_else(first_dc);
+        let dc = DcId::new(&status.leader)
+            .ok()
+            .filter(|_| both_leaders)
+            .unwrap_or_else(first_dc);
         let units = TARGET_UNITS.map(unit).to_vec();
         let deadline = Instant::now() + RECOVERY_TIMEOUT;
         let mut rejected = String::new();
         loop {
-            let away: Vec<_> =
-                units.iter().filter(|unit| status.units[*unit].unit.status.home != dc).collect();
+            let away: Vec<_> = units
+                .iter()
+                .filter(|unit| status.units[*unit].unit.status.home != dc)
+                .collect();
             let Some(first) = away.first() else { break };
             if Instant::now() > deadline {
                 let missing = format!("{first} has not moved{rejected}");
@@ -207,7 +252,9 @@ impl Testbed {
                 }
             }
             tokio::time::sleep(MOVE_RETRY_INTERVAL).await;
-            status = control.wait_for(RECOVERY_TIMEOUT, |status| Goal::Healthy.unmet(status)).await?;
+            status = control
+                .wait_for(RECOVERY_TIMEOUT, |status| Goal::Healthy.unmet(status))
+                .await?;
         }
         if both_leaders {
             etcd::move_leader(self.cluster(), &dc)?;
@@ -232,11 +279,16 @@ impl Testbed {
             self.await_closed(&mut result, cut_off).await?;
         } else {
             let started_at = Timestamp::now();
-            result.not_injected = self.inject_and_heal(fault, phase, &target, &mut cut_off).await?;
-            self.await_recovery(&mut result, load.as_ref().map(Loads::run)).await?;
+            result.not_injected = self
+                .inject_and_heal(fault, phase, &target, &mut cut_off)
+                .await?;
+            self.await_recovery(&mut result, load.as_ref().map(Loads::run))
+                .await?;
             self.await_closed(&mut result, cut_off).await?;
             if fault.is_tolerated() && !matches!(phase, Activity::Move | Activity::Failover) {
-                result.failures.extend(raised_epochs(&before, &self.status().await?));
+                result
+                    .failures
+                    .extend(raised_epochs(&before, &self.status().await?));
             }
             if let Some(load) = load {
                 let run = load.run().to_owned();
@@ -275,7 +327,9 @@ impl Testbed {
     /// Starts moves, the only cause of a graceful primary shutdown. Returns whether a unit reached the
     /// sealing phase.
     async fn shut_down(&self, phase: Activity, target: &Target) -> bool {
-        let Ok(control) = self.cluster().control() else { return false };
+        let Ok(control) = self.cluster().control() else {
+            return false;
+        };
         if phase != Activity::Move {
             // Avoid the data center whose replicas may be rebuilding.
             let to = other_than(&other_than(&target.dc));
@@ -284,14 +338,22 @@ impl Testbed {
                 let _ = control.request_move(unit, &to).await;
             }
         }
-        self.reaches(|status| target.units.iter().any(|unit| is_sealing(status, unit))).await
+        self.reaches(|status| target.units.iter().any(|unit| is_sealing(status, unit)))
+            .await
     }
 
     /// Waits until the platform is healthy and every bank unit has acknowledged a new payment of `run`.
-    pub async fn await_recovery(&self, result: &mut CaseResult, run: Option<&str>) -> Result<(), CaseError> {
+    pub async fn await_recovery(
+        &self,
+        result: &mut CaseResult,
+        run: Option<&str>,
+    ) -> Result<(), CaseError> {
         let healed_at = Instant::now();
-        if let Err(error) =
-            self.cluster().control()?.wait_for(RECOVERY_TIMEOUT, |status| Goal::Healthy.unmet(status)).await
+        if let Err(error) = self
+            .cluster()
+            .control()?
+            .wait_for(RECOVERY_TIMEOUT, |status| Goal::Healthy.unmet(status))
+            .await
         {
             result.failures.push(format!("did not recover: {error}"));
             return Ok(());
@@ -300,10 +362,16 @@ impl Testbed {
         let Some(run) = run else { return Ok(()) };
         let recovered_at = Timestamp::now();
         let units = self.cluster().environment()?.units.into_keys().collect();
-        let unpaid =
-            payments::missing(&self.cluster().journal(), run, units, healed_at + RECOVERY_TIMEOUT).await?;
-        let describe =
-            |unit: &UnitId| format!("{unit} acknowledged no payment since it recovered at {recovered_at}");
+        let unpaid = payments::missing(
+            &self.cluster().journal(),
+            run,
+            units,
+            healed_at + RECOVERY_TIMEOUT,
+        )
+        .await?;
+        let describe = |unit: &UnitId| {
+            format!("{unit} acknowledged no payment since it recovered at {recovered_at}")
+        };
         result.failures.extend(unpaid.iter().map(describe));
         Ok(())
     }
@@ -314,12 +382,18 @@ impl Testbed {
     }
 
     /// Waits until every unit has closed its day.
-    pub async fn await_closed(&self, result: &mut CaseResult, cut_off: CutOff) -> Result<(), CaseError> {
+    pub async fn await_closed(
+        &self,
+        result: &mut CaseResult,
+        cut_off: CutOff,
+    ) -> Result<(), CaseError> {
         let days = cut_off.wait_closed().await;
-        let open = days.iter().filter(|(_, cut_off)| !matches!(cut_off, Day::Closed { .. }));
-        result
-            .failures
-            .extend(open.map(|(unit, cut_off)| format!("{unit} did not end its business day: {cut_off:?}")));
+        let open = days
+            .iter()
+            .filter(|(_, cut_off)| !matches!(cut_off, Day::Closed { .. }));
+        result.failures.extend(
+            open.map(|(unit, cut_off)| format!("{unit} did not end its business day: {cut_off:?}")),
+        );
         Ok(())
     }
 
@@ -329,22 +403,38 @@ impl Testbed {
         result: &mut CaseResult,
         load: Option<(&str, Timestamp)>,
     ) -> Result<(), CaseError> {
-        result.failures.extend(self.injector.cluster.primaries().take_conflicts().into_iter().take(3));
+        result.failures.extend(
+            self.injector
+                .cluster
+                .primaries()
+                .take_conflicts()
+                .into_iter()
+                .take(3),
+        );
         if let Some((run, started_at)) = load {
-            let (outage_s, acknowledged) = payments::outage(&self.cluster().journal(), run, started_at)?;
+            let (outage_s, acknowledged) =
+                payments::outage(&self.cluster().journal(), run, started_at)?;
             (result.outage_s, result.acknowledged) = (Some(outage_s), acknowledged);
         }
         if !self.cluster().journal().exists() {
             return Ok(());
         }
-        result
-            .failures
-            .extend(self.cluster().verify_lists()?.violations.into_iter().take(REPORTED_VIOLATIONS_MAX));
+        result.failures.extend(
+            self.cluster()
+                .verify_lists()?
+                .violations
+                .into_iter()
+                .take(REPORTED_VIOLATIONS_MAX),
+        );
         match tunnels::verify(self.cluster()).await {
             Ok(report) => {
-                result
-                    .failures
-                    .extend(report.violations.iter().take(REPORTED_VIOLATIONS_MAX).map(ToString::to_string));
+                result.failures.extend(
+                    report
+                        .violations
+                        .iter()
+                        .take(REPORTED_VIOLATIONS_MAX)
+                        .map(ToString::to_string),
+                );
             }
             Err(error) => result.failures.push(error.to_string()),
         }
@@ -352,7 +442,11 @@ impl Testbed {
     }
 
     /// Brings the platform into `phase`. The inner error says why it was not reached.
-    async fn enter_phase(&self, phase: Activity, target: &Target) -> Result<Result<(), String>, CaseError> {
+    async fn enter_phase(
+        &self,
+        phase: Activity,
+        target: &Target,
+    ) -> Result<Result<(), String>, CaseError> {
         let control = self.cluster().control()?;
         let reached: Box<dyn Fn(&Status) -> bool + Send> = match phase {
             Activity::Idle | Activity::Load => return Ok(Ok(())),
@@ -379,7 +473,9 @@ impl Testbed {
                 }
                 let units = target.units.clone();
                 Box::new(move |status| {
-                    units.iter().any(|unit| Goal::Healthy.unmet_by(&status.units[unit]).is_some())
+                    units
+                        .iter()
+                        .any(|unit| Goal::Healthy.unmet_by(&status.units[unit]).is_some())
                 })
             }
         };
@@ -404,7 +500,13 @@ impl Testbed {
 
     /// Kills a replica and deletes its data directory.
     fn wipe(&self, dc: &DcId, unit: &UnitId) -> Result<(), CaseError> {
-        let dir = self.cluster().data().join("dc").join(dc.as_str()).join("units").join(unit.as_str());
+        let dir = self
+            .cluster()
+            .data()
+            .join("dc")
+            .join(dc.as_str())
+            .join("units")
+            .join(unit.as_str());
         self.stop_database(dc, unit)?;
         // The agent may restart it meanwhile, so rename the directory and stop it again.
         let away = dir.join("wiped");
@@ -416,7 +518,9 @@ impl Testbed {
     /// Requests an immediate shutdown, which releases shared memory that could not be found without the data
     /// directory. Kills PostgreSQL if it does not exit.
     fn stop_database(&self, dc: &DcId, unit: &UnitId) -> Result<(), CaseError> {
-        let Some(postmaster) = self.cluster().postmaster(dc, unit)? else { return Ok(()) };
+        let Some(postmaster) = self.cluster().postmaster(dc, unit)? else {
+            return Ok(());
+        };
         postmaster.signal(Signal::SIGQUIT)?;
         let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
         while postmaster.is_alive() && Instant::now() < deadline {
@@ -432,7 +536,9 @@ fn raised_epochs(before: &Status, after: &Status) -> Vec<String> {
         .units
         .iter()
         .filter(|(name, view)| view.unit.status.epoch != after.units[*name].unit.status.epoch);
-    raised.map(|(name, _)| format!("the stall raised the epoch of {name}")).collect()
+    raised
+        .map(|(name, _)| format!("the stall raised the epoch of {name}"))
+        .collect()
 }
 
 fn is_changing(status: &Status, unit: &UnitId) -> bool {
@@ -445,6 +551,10 @@ fn is_sealing(status: &Status, unit: &UnitId) -> bool {
 }
 
 fn other_than(dc: &DcId) -> DcId {
-    let name = if dc.as_str() == "chengdu-2" { "guiyang-1" } else { "chengdu-2" };
+    let name = if dc.as_str() == "chengdu-2" {
+        "guiyang-1"
+    } else {
+        "chengdu-2"
+    };
     DcId::new(name).unwrap_or_else(|_| dc.clone())
 }

@@ -36,7 +36,9 @@ impl LocalClients {
             let network = Lab::network_of(gateway.dc.as_str());
             let clients = load.extra_clients(vec![gateway], rate, retry, stopping.clone());
             lab.inside(network, move || {
-                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+                let runtime = tokio::runtime::Builder::new_current_thread()
+                    .enable_all()
+                    .build();
                 runtime
                     .unwrap_or_else(|error| panic!("cannot start the client runtime: {error}"))
                     .block_on(clients)

@@ -28,14 +28,18 @@ impl Clock {
         }
         // Under root, PostgreSQL runs as another user that must traverse this directory.
         fs::set_permissions(dir, fs::Permissions::from_mode(0o755))?;
-        let clock = Self { file: dir.join("clock") };
+        let clock = Self {
+            file: dir.join("clock"),
+        };
         clock.write(0)?;
         Ok(Some(clock))
     }
 
     /// Command prefix that runs the agent with this clock.
     pub fn launcher(&self) -> Vec<String> {
-        let settings = self.environment().map(|(name, value)| format!("{name}={value}"));
+        let settings = self
+            .environment()
+            .map(|(name, value)| format!("{name}={value}"));
         ["env".to_owned()].into_iter().chain(settings).collect()
     }
 
@@ -51,17 +55,30 @@ impl Clock {
     /// Sets the offset and verifies that a new process observes it.
     pub fn set(&self, offset_s: i64) -> io::Result<()> {
         self.write(offset_s)?;
-        let output = Command::new("date").arg("+%s").envs(self.environment()).output()?.stdout;
-        let observed_s = String::from_utf8_lossy(&output).trim().parse::<i64>().map_err(io::Error::other)?;
+        let output = Command::new("date")
+            .arg("+%s")
+            .envs(self.environment())
+            .output()?
+            .stdout;
+        let observed_s = String::from_utf8_lossy(&output)
+            .trim()
+            .parse::<i64>()
+            .map_err(io::Error::other)?;
         let actual_s = observed_s - Timestamp::now().as_second();
         if (actual_s - offset_s).abs() <= TOLERANCE_S {
             return Ok(());
         }
-        Err(io::Error::other(format!("the clock offset is {actual_s} s, expected {offset_s} s")))
+        Err(io::Error::other(format!(
+            "the clock offset is {actual_s} s, expected {offset_s} s"
+        )))
     }
 
     fn write(&self, offset_s: i64) -> io::Result<()> {
-        files::write_atomically(&self.file, format!("{offset_s:+}\n").as_bytes(), files::MODE_PUBLIC)
+        files::write_atomically(
+            &self.file,
+            format!("{offset_s:+}\n").as_bytes(),
+            files::MODE_PUBLIC,
+        )
     }
 }
 
@@ -77,11 +94,15 @@ mod tests {
     #[test]
     fn offset_applies_to_new_processes() {
         let dir = tempfile::tempdir().unwrap();
-        let clock =
-            Clock::create(dir.path()).unwrap().expect("libfaketime is missing: scripts/install-deps test");
+        let clock = Clock::create(dir.path())
+            .unwrap()
+            .expect("libfaketime is missing: scripts/install-deps test");
         for offset_s in [3_600, -3_600, 0] {
             clock.set(offset_s).unwrap();
         }
-        assert!(!is_read_by(std::process::id().cast_signed()), "the test process runs without libfaketime");
+        assert!(
+            !is_read_by(std::process::id().cast_signed()),
+            "the test process runs without libfaketime"
+        );
     }
 }

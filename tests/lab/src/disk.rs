@@ -45,13 +45,23 @@ impl Disk {
         fs::create_dir_all(&backing_dir)?;
         run(
             "mount",
-            &["-t", "tmpfs", "-o", &format!("size={}m,mode=755", SIZE_MB + 20), "none", &text(&backing_dir)],
+            &[
+                "-t",
+                "tmpfs",
+                "-o",
+                &format!("size={}m,mode=755", SIZE_MB + 20),
+                "none",
+                &text(&backing_dir),
+            ],
         )?;
         let disk = if geteuid().is_root() {
             let image = backing_dir.join("image");
             run("truncate", &["-s", &format!("{SIZE_MB}M"), &text(&image)])?;
             run("mkfs.ext4", &["-q", "-F", &text(&image)])?;
-            Self { dir, image: Some(image) }
+            Self {
+                dir,
+                image: Some(image),
+            }
         } else {
             Self { dir, image: None }
         };
@@ -59,7 +69,10 @@ impl Disk {
         fs::rename(&disk.dir, &content)?;
         fs::create_dir(&disk.dir)?;
         disk.mount()?;
-        run("cp", &["-a", &format!("{}/.", text(&content)), &text(&disk.dir)])?;
+        run(
+            "cp",
+            &["-a", &format!("{}/.", text(&content)), &text(&disk.dir)],
+        )?;
         // Data that was durable before the copy must be durable after it.
         run("sync", &["-f", &text(&disk.dir)])?;
         fs::remove_dir_all(&content)?;
@@ -71,23 +84,42 @@ impl Disk {
         if self.image.is_some() {
             return Ok(());
         }
-        Err(io::Error::other("this disk fault needs a loop device; run as root"))
+        Err(io::Error::other(
+            "this disk fault needs a loop device; run as root",
+        ))
     }
 
     fn mount(&self) -> io::Result<()> {
         match &self.image {
-            Some(image) => run("mount", &["-o", "loop,errors=remount-ro", &text(image), &text(&self.dir)]),
-            None => {
-                run("mount", &["-t", "tmpfs", "-o", &format!("size={SIZE_MB}m"), "none", &text(&self.dir)])
-            }
+            Some(image) => run(
+                "mount",
+                &[
+                    "-o",
+                    "loop,errors=remount-ro",
+                    &text(image),
+                    &text(&self.dir),
+                ],
+            ),
+            None => run(
+                "mount",
+                &[
+                    "-t",
+                    "tmpfs",
+                    "-o",
+                    &format!("size={SIZE_MB}m"),
+                    "none",
+                    &text(&self.dir),
+                ],
+            ),
         }
     }
 
     /// Fills the disk completely.
     pub fn fill(&self) -> io::Result<()> {
         let mut file = File::create(self.dir.join("full"))?;
-        let filled =
-            CHUNK_SIZES.into_iter().try_for_each(|chunk_size| write_until_full(&mut file, chunk_size));
+        let filled = CHUNK_SIZES
+            .into_iter()
+            .try_for_each(|chunk_size| write_until_full(&mut file, chunk_size));
         if filled.is_err() {
             self.free_space()?;
         }
@@ -102,9 +134,16 @@ impl Disk {
     /// Reports an error to the file system, which turns itself read-only.
     pub fn turn_read_only(&self) -> io::Result<()> {
         self.require_loop_device()?;
-        let source = Command::new("findmnt").args(["-n", "-o", "SOURCE", &text(&self.dir)]).output()?;
-        let device = String::from_utf8_lossy(&source.stdout).trim().replace("/dev/", "");
-        fs::write(format!("/sys/fs/ext4/{device}/trigger_fs_error"), "injected fault")?;
+        let source = Command::new("findmnt")
+            .args(["-n", "-o", "SOURCE", &text(&self.dir)])
+            .output()?;
+        let device = String::from_utf8_lossy(&source.stdout)
+            .trim()
+            .replace("/dev/", "");
+        fs::write(
+            format!("/sys/fs/ext4/{device}/trigger_fs_error"),
+            "injected fault",
+        )?;
         let probe = self.dir.join("probe");
         if fs::write(&probe, "").is_err() {
             return Ok(());
@@ -125,7 +164,10 @@ impl Disk {
         }
         if let Some(image) = &self.image {
             // Exit status 1 means that errors were corrected.
-            let status = Command::new("e2fsck").args(["-fy", &text(image)]).output()?.status;
+            let status = Command::new("e2fsck")
+                .args(["-fy", &text(image)])
+                .output()?
+                .status;
             if status.code().is_none_or(|code| code > 1) {
                 return Err(io::Error::other(format!("e2fsck: {status}")));
             }
@@ -137,7 +179,10 @@ impl Disk {
     pub fn stall(&self, duration: Duration) -> io::Result<Throttle> {
         self.require_loop_device()?;
         let dir = text(&self.dir);
-        Ok(Throttle { stop: Arc::default(), thread: thread::spawn(move || freeze_once(&dir, duration)) })
+        Ok(Throttle {
+            stop: Arc::default(),
+            thread: thread::spawn(move || freeze_once(&dir, duration)),
+        })
     }
 
     /// Stalls writes periodically until [`Throttle::end`].
@@ -169,13 +214,18 @@ impl Throttle {
     /// Restores normal speed. Fails if throttling was interrupted.
     pub fn end(self) -> io::Result<()> {
         self.stop.store(true, Ordering::Relaxed);
-        self.thread.join().unwrap_or_else(|_| Err(io::Error::other("the throttling thread panicked")))
+        self.thread
+            .join()
+            .unwrap_or_else(|_| Err(io::Error::other("the throttling thread panicked")))
     }
 }
 
 /// Freezes and thaws in one subprocess, so that a stalled test cannot leave the file system frozen.
 fn freeze_once(dir: &str, duration: Duration) -> io::Result<()> {
-    let script = format!("fsfreeze -f \"$0\" && {{ sleep {}; fsfreeze -u \"$0\"; }}", duration.as_secs_f64());
+    let script = format!(
+        "fsfreeze -f \"$0\" && {{ sleep {}; fsfreeze -u \"$0\"; }}",
+        duration.as_secs_f64()
+    );
     run("sh", &["-c", &script, dir])
 }
 
@@ -198,5 +248,8 @@ fn run(program: &str, args: &[&str]) -> io::Result<()> {
     if output.status.success() {
         return Ok(());
     }
-    Err(io::Error::other(format!("{program} {args:?}: {}", String::from_utf8_lossy(&output.stderr))))
+    Err(io::Error::other(format!(
+        "{program} {args:?}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    )))
 }

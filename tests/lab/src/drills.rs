@@ -42,11 +42,23 @@ impl DrillSeries {
     }
 
     fn report(&mut self, report: &dujiang_drill::Report) {
-        let outage_ms =
-            report.units.values().map(|unit| unit.outage_ms).chain(report.median_hold_ms).fold(0.0, f64::max);
-        let failed: u64 = report.moves.iter().map(|outcome| outcome.failed_requests).sum();
+        let outage_ms = report
+            .units
+            .values()
+            .map(|unit| unit.outage_ms)
+            .chain(report.median_hold_ms)
+            .fold(0.0, f64::max);
+        let failed: u64 = report
+            .moves
+            .iter()
+            .map(|outcome| outcome.failed_requests)
+            .sum();
         let failed = (failed > 0).then(|| format!("{failed} requests failed during planned moves"));
-        self.add(outage_ms, report.limit_ms.unwrap_or_default(), report.problems().cloned().chain(failed));
+        self.add(
+            outage_ms,
+            report.limit_ms.unwrap_or_default(),
+            report.problems().cloned().chain(failed),
+        );
     }
 
     /// Whether every round passed within the target.
@@ -61,8 +73,12 @@ pub async fn run(
     rounds: u32,
     progress: impl Fn(&str),
 ) -> Result<[DrillSeries; 4], CaseError> {
-    let named = |name| DrillSeries { name, ..DrillSeries::default() };
-    let mut leader_loss = named("loss of the data center with the control plane leader and the etcd leader");
+    let named = |name| DrillSeries {
+        name,
+        ..DrillSeries::default()
+    };
+    let mut leader_loss =
+        named("loss of the data center with the control plane leader and the etcd leader");
     let mut other = named("loss of another data center");
     let mut crash = named("primary crash");
     let mut moves = named("planned move (median)");
@@ -72,11 +88,23 @@ pub async fn run(
             let cluster = &testbed.injector.cluster;
             let mut options = cluster.drill_options(round.into(), duration);
             options.load.rate = RATE;
-            dujiang_drill::run(&tunnels::environment(cluster)?, &scenario, &options, &progress).await
+            dujiang_drill::run(
+                &tunnels::environment(cluster)?,
+                &scenario,
+                &options,
+                &progress,
+            )
+            .await
         };
         let target = testbed.prepare_target(Fault::KillDataCenter).await?;
         leader_loss.report(&drill(Scenario::DcLoss(target.dc), FAULT_DURATION).await?);
-        other.report(&drill(Scenario::DcLoss(non_leader_home(testbed).await?), FAULT_DURATION).await?);
+        other.report(
+            &drill(
+                Scenario::DcLoss(non_leader_home(testbed).await?),
+                FAULT_DURATION,
+            )
+            .await?,
+        );
         crash.report(&drill(Scenario::PrimaryCrash(unit(2)), FAULT_DURATION).await?);
         moves.report(&drill(Scenario::Moves(unit(1), MOVES), PAUSE).await?);
     }
@@ -88,17 +116,37 @@ async fn non_leader_home(testbed: &Testbed) -> Result<DcId, CaseError> {
     let status = testbed.injector.cluster.wait_healthy().await?;
     let is_apart = |dc: &DcId| dc.as_str() != status.leader;
     let home = |unit: &UnitId| status.units[unit].unit.status.home.clone();
-    if let Some(dc) = [1, 2, 3].map(|number| home(&unit(number))).into_iter().find(is_apart) {
+    if let Some(dc) = [1, 2, 3]
+        .map(|number| home(&unit(number)))
+        .into_iter()
+        .find(is_apart)
+    {
         return Ok(dc);
     }
     let item = unit(1);
-    let away = status.units[&item].unit.spec.replicas.iter().find(|dc| is_apart(dc)).cloned();
+    let away = status.units[&item]
+        .unit
+        .spec
+        .replicas
+        .iter()
+        .find(|dc| is_apart(dc))
+        .cloned();
     let away = away.unwrap_or_else(|| home(&item));
-    testbed.injector.cluster.control()?.request_move(&item, &away).await?;
+    testbed
+        .injector
+        .cluster
+        .control()?
+        .request_move(&item, &away)
+        .await?;
     let missing = |status: &Status| {
         (status.units[&item].unit.status.home != away).then(|| format!("{item} is not in {away}"))
     };
-    testbed.injector.cluster.control()?.wait_for(crate::case::RECOVERY_TIMEOUT, missing).await?;
+    testbed
+        .injector
+        .cluster
+        .control()?
+        .wait_for(crate::case::RECOVERY_TIMEOUT, missing)
+        .await?;
     Ok(away)
 }
 
@@ -109,7 +157,11 @@ pub fn section(results: &[DrillSeries], origin: &Origin) -> String {
         origin.commit, origin.machine
     );
     for item in results {
-        let outage: Vec<String> = item.outage_ms.iter().map(|ms| format!("{:.1}", ms / 1000.0)).collect();
+        let outage: Vec<String> = item
+            .outage_ms
+            .iter()
+            .map(|ms| format!("{:.1}", ms / 1000.0))
+            .collect();
         let verdict = if item.passed() { "met" } else { "**missed**" };
         let _ = writeln!(
             text,
@@ -131,8 +183,14 @@ mod tests {
 
     #[test]
     fn slow_or_failed_round_misses_target() {
-        let origin = Origin { commit: "c".to_owned(), machine: "m".to_owned() };
-        let mut item = DrillSeries { name: "a primary crashed", ..DrillSeries::default() };
+        let origin = Origin {
+            commit: "c".to_owned(),
+            machine: "m".to_owned(),
+        };
+        let mut item = DrillSeries {
+            name: "a primary crashed",
+            ..DrillSeries::default()
+        };
         item.add(1200.0, 2000.0, None);
         item.add(1960.0, 2000.0, None);
         assert!(
@@ -144,6 +202,9 @@ mod tests {
         assert!(!slow.passed());
         item.add(1.0, 2000.0, Some("a payment is lost".to_owned()));
         let section = section(&[item], &origin);
-        assert!(section.contains("**missed**") && section.ends_with("* a payment is lost"), "{section}");
+        assert!(
+            section.contains("**missed**") && section.ends_with("* a payment is lost"),
+            "{section}"
+        );
     }
 }

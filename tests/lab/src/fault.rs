@@ -124,12 +124,18 @@ impl Fault {
 
     /// Whether this is a stall that must not raise the epoch of a serving unit under the timing profile `fast`.
     pub fn is_tolerated(self) -> bool {
-        matches!(self, Self::StallAgent(..=1) | Self::StallControl(_) | Self::StallDisk(..=8))
+        matches!(
+            self,
+            Self::StallAgent(..=1) | Self::StallControl(_) | Self::StallDisk(..=8)
+        )
     }
 
     /// Whether the fault needs a [`Disk`].
     pub fn needs_disk(self) -> bool {
-        matches!(self, Self::DiskFull | Self::DiskReadOnly | Self::DiskSlow | Self::StallDisk(_))
+        matches!(
+            self,
+            Self::DiskFull | Self::DiskReadOnly | Self::DiskSlow | Self::StallDisk(_)
+        )
     }
 
     /// Whether the fault needs a [`Clock`].
@@ -292,11 +298,21 @@ impl Injector {
                 Self::kill(&postmasters)?
             }
             Fault::KillSupervisor => {
-                signal(&self.cluster.processes(&Kind::Supervisor, None).map_err(other)?, Signal::SIGKILL)?;
+                signal(
+                    &self
+                        .cluster
+                        .processes(&Kind::Supervisor, None)
+                        .map_err(other)?,
+                    Signal::SIGKILL,
+                )?;
                 Undo::Supervisor
             }
             Fault::KillDataCenter => {
-                if DataDir::open(self.cluster.data()).map_err(other)?.power_off_marker(&target.dc).exists() {
+                if DataDir::open(self.cluster.data())
+                    .map_err(other)?
+                    .power_off_marker(&target.dc)
+                    .exists()
+                {
                     return Err(missing("a powered-on data center"));
                 }
                 set_power(self.cluster.data(), &target.dc, false)?;
@@ -315,7 +331,11 @@ impl Injector {
                 let session = |title: &str| BACKEND_TITLES.iter().any(|name| title.contains(name));
                 let mut sessions = Vec::new();
                 for unit in &target.units {
-                    sessions.extend(self.database(&target.dc, unit, session)?.into_iter().take(1));
+                    sessions.extend(
+                        self.database(&target.dc, unit, session)?
+                            .into_iter()
+                            .take(1),
+                    );
                 }
                 Self::kill(&sessions)?
             }
@@ -339,7 +359,11 @@ impl Injector {
                 Undo::Links
             }
         };
-        Ok(ActiveFault { fault, network, undo })
+        Ok(ActiveFault {
+            fault,
+            network,
+            undo,
+        })
     }
 
     /// Heals one fault and keeps the `remaining` ones in effect.
@@ -349,7 +373,10 @@ impl Injector {
             Undo::Supervisor => {
                 // Do not wait for `up`: the caller measures the recovery time.
                 let mut command = self.cluster.command(&["up", "--detach"]).into_std();
-                let mut up = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+                let mut up = command
+                    .stdout(Stdio::null())
+                    .stderr(Stdio::null())
+                    .spawn()?;
                 thread::spawn(move || up.wait());
             }
             Undo::Links => {
@@ -382,13 +409,19 @@ impl Injector {
     }
 
     fn clock(&self) -> io::Result<&Clock> {
-        self.clock.as_ref().ok_or_else(|| missing("the lab's clock"))
+        self.clock
+            .as_ref()
+            .ok_or_else(|| missing("the lab's clock"))
     }
 
     /// Shifts the wall clock of the agent and its children.
     fn jump(&self, dc: &DcId, offset_s: i64) -> io::Result<Undo> {
         let clock = self.clock()?;
-        if !self.processes(&Kind::Agent, dc)?.iter().any(|agent| clock::is_read_by(agent.pid)) {
+        if !self
+            .processes(&Kind::Agent, dc)?
+            .iter()
+            .any(|agent| clock::is_read_by(agent.pid))
+        {
             return Err(missing("an agent that uses the lab's clock"));
         }
         if let Err(error) = clock.set(offset_s) {
@@ -403,7 +436,11 @@ impl Injector {
     }
 
     /// PostgreSQL processes of the target units, filtered by title.
-    fn databases(&self, target: &Target, filter: impl Fn(&str) -> bool) -> io::Result<Vec<Process>> {
+    fn databases(
+        &self,
+        target: &Target,
+        filter: impl Fn(&str) -> bool,
+    ) -> io::Result<Vec<Process>> {
         let mut matches = Vec::new();
         for unit in &target.units {
             matches.extend(self.database(&target.dc, unit, &filter)?);
@@ -411,7 +448,12 @@ impl Injector {
         Ok(matches)
     }
 
-    fn database(&self, dc: &DcId, unit: &UnitId, filter: impl Fn(&str) -> bool) -> io::Result<Vec<Process>> {
+    fn database(
+        &self,
+        dc: &DcId,
+        unit: &UnitId,
+        filter: impl Fn(&str) -> bool,
+    ) -> io::Result<Vec<Process>> {
         let mut matches = processes::replica(self.cluster.data(), dc, unit)?;
         matches.retain(|process| filter(&process.title()));
         Ok(matches)
@@ -433,7 +475,9 @@ fn signal(processes: &[Process], signal: Signal) -> io::Result<()> {
     if processes.is_empty() {
         return Err(missing("the target process"));
     }
-    processes.iter().try_for_each(|process| process.signal(signal))
+    processes
+        .iter()
+        .try_for_each(|process| process.signal(signal))
 }
 
 /// Duration of a fault in the matrix: longer than a lease plus an election.

@@ -44,7 +44,10 @@ impl LinkQueue {
     /// Arrival time of a packet, or `None` if it is dropped.
     pub fn arrival_us(&mut self, now_us: u64, packet: &[u8], random: RandomDraw) -> Option<u64> {
         let link = self.link;
-        if link.cut || link.control_cut && is_control_traffic(packet) || random.loss < link.loss_per_mille {
+        if link.cut
+            || link.control_cut && is_control_traffic(packet)
+            || random.loss < link.loss_per_mille
+        {
             return None;
         }
         let mut sent_us = now_us;
@@ -53,7 +56,9 @@ impl LinkQueue {
             if begins_us - now_us > QUEUE_US_MAX {
                 return None;
             }
-            let bits = u64::try_from(packet.len()).unwrap_or(u64::MAX).saturating_mul(8);
+            let bits = u64::try_from(packet.len())
+                .unwrap_or(u64::MAX)
+                .saturating_mul(8);
             sent_us = begins_us + bits.saturating_mul(1_000_000).div_euclid(link.rate_bps);
             self.free_at_us = sent_us;
         }
@@ -84,7 +89,10 @@ fn is_control_traffic(packet: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    const NO_IMPAIRMENT: RandomDraw = RandomDraw { loss: 999, jitter: 0 };
+    const NO_IMPAIRMENT: RandomDraw = RandomDraw {
+        loss: 999,
+        jitter: 0,
+    };
 
     fn tcp(from: u16, to: u16) -> Vec<u8> {
         let mut packet = vec![0; 40];
@@ -97,38 +105,87 @@ mod tests {
     }
 
     fn lane(link: Link) -> LinkQueue {
-        LinkQueue { link, free_at_us: 0 }
+        LinkQueue {
+            link,
+            free_at_us: 0,
+        }
     }
 
     #[test]
     fn adds_latency_and_jitter() {
-        let mut queue = lane(Link { delay_us: 12_000, jitter_us: 200_000, ..Link::default() });
+        let mut queue = lane(Link {
+            delay_us: 12_000,
+            jitter_us: 200_000,
+            ..Link::default()
+        });
         assert_eq!(queue.arrival_us(5, &tcp(1, 2), NO_IMPAIRMENT), Some(12_005));
-        let worst = RandomDraw { loss: 999, jitter: 1_000_000 };
+        let worst = RandomDraw {
+            loss: 999,
+            jitter: 1_000_000,
+        };
         assert_eq!(queue.arrival_us(5, &tcp(1, 2), worst), Some(212_005));
     }
 
     #[test]
     fn drops_cut_and_lost_packets() {
-        let cut = Link { cut: true, ..Link::default() };
+        let cut = Link {
+            cut: true,
+            ..Link::default()
+        };
         assert_eq!(lane(cut).arrival_us(0, &tcp(1, 2), NO_IMPAIRMENT), None);
-        let lossy = Link { loss_per_mille: 200, ..Link::default() };
-        assert_eq!(lane(lossy).arrival_us(0, &tcp(1, 2), RandomDraw { loss: 199, jitter: 0 }), None);
-        assert_eq!(lane(lossy).arrival_us(0, &tcp(1, 2), RandomDraw { loss: 200, jitter: 0 }), Some(0));
+        let lossy = Link {
+            loss_per_mille: 200,
+            ..Link::default()
+        };
+        assert_eq!(
+            lane(lossy).arrival_us(
+                0,
+                &tcp(1, 2),
+                RandomDraw {
+                    loss: 199,
+                    jitter: 0
+                }
+            ),
+            None
+        );
+        assert_eq!(
+            lane(lossy).arrival_us(
+                0,
+                &tcp(1, 2),
+                RandomDraw {
+                    loss: 200,
+                    jitter: 0
+                }
+            ),
+            Some(0)
+        );
     }
 
     #[test]
     fn cuts_only_control_traffic() {
-        let mut queue = lane(Link { control_cut: true, ..Link::default() });
+        let mut queue = lane(Link {
+            control_cut: true,
+            ..Link::default()
+        });
         assert_eq!(queue.arrival_us(0, &tcp(40_000, 7000), NO_IMPAIRMENT), None);
         assert_eq!(queue.arrival_us(0, &tcp(2380, 40_000), NO_IMPAIRMENT), None);
-        assert_eq!(queue.arrival_us(0, &tcp(5401, 40_000), NO_IMPAIRMENT), Some(0));
-        assert_eq!(queue.arrival_us(0, &[], NO_IMPAIRMENT), Some(0), "garbage has no ports");
+        assert_eq!(
+            queue.arrival_us(0, &tcp(5401, 40_000), NO_IMPAIRMENT),
+            Some(0)
+        );
+        assert_eq!(
+            queue.arrival_us(0, &[], NO_IMPAIRMENT),
+            Some(0),
+            "garbage has no ports"
+        );
     }
 
     #[test]
     fn limits_bandwidth_with_tail_drop() {
-        let mut queue = lane(Link { rate_bps: 3_200, ..Link::default() });
+        let mut queue = lane(Link {
+            rate_bps: 3_200,
+            ..Link::default()
+        });
         let packet = tcp(1, 2);
         assert_eq!(queue.arrival_us(0, &packet, NO_IMPAIRMENT), Some(100_000));
         assert_eq!(queue.arrival_us(0, &packet, NO_IMPAIRMENT), Some(200_000));
@@ -136,7 +193,10 @@ mod tests {
             queue.arrival_us(0, &packet, NO_IMPAIRMENT);
         }
         assert_eq!(queue.arrival_us(0, &packet, NO_IMPAIRMENT), None);
-        assert_eq!(queue.arrival_us(600_000, &packet, NO_IMPAIRMENT), Some(700_000));
+        assert_eq!(
+            queue.arrival_us(600_000, &packet, NO_IMPAIRMENT),
+            Some(700_000)
+        );
     }
 
     #[test]

@@ -46,13 +46,23 @@ impl Selection {
         let named = |name: String, filter: &[String]| {
             filter.is_empty() || filter.iter().any(|part| name.contains(part.as_str()))
         };
-        let phases = [Activity::Load, Activity::Failover, Activity::Move, Activity::Rebuild, Activity::Idle];
-        let all = phases.into_iter().flat_map(|phase| Fault::ALL.map(|fault| (fault, phase)));
+        let phases = [
+            Activity::Load,
+            Activity::Failover,
+            Activity::Move,
+            Activity::Rebuild,
+            Activity::Idle,
+        ];
+        let all = phases
+            .into_iter()
+            .flat_map(|phase| Fault::ALL.map(|fault| (fault, phase)));
         let chosen = all.filter(|(fault, phase)| {
             named(fault.to_string(), &self.faults) && named(phase.to_string(), &self.phases)
         });
         let is_inconclusive = |cell: &Cell| cell.result.inconclusive().is_some();
-        chosen.filter(|cell| !self.resume || matrix.cells.get(cell).is_none_or(is_inconclusive)).collect()
+        chosen
+            .filter(|cell| !self.resume || matrix.cells.get(cell).is_none_or(is_inconclusive))
+            .collect()
     }
 }
 
@@ -64,7 +74,12 @@ pub struct Matrix {
 
 impl FromIterator<Cell> for Matrix {
     fn from_iter<T: IntoIterator<Item = Cell>>(cells: T) -> Self {
-        Self { cells: cells.into_iter().map(|cell| ((cell.fault, cell.phase), cell)).collect() }
+        Self {
+            cells: cells
+                .into_iter()
+                .map(|cell| ((cell.fault, cell.phase), cell))
+                .collect(),
+        }
     }
 }
 
@@ -100,11 +115,15 @@ impl Matrix {
     }
 
     fn failed(&self) -> usize {
-        self.results().filter(|result| !result.failures.is_empty()).count()
+        self.results()
+            .filter(|result| !result.failures.is_empty())
+            .count()
     }
 
     fn inconclusive(&self) -> usize {
-        self.results().filter(|result| result.inconclusive().is_some()).count()
+        self.results()
+            .filter(|result| result.inconclusive().is_some())
+            .count()
     }
 
     fn results(&self) -> impl Iterator<Item = &CaseResult> {
@@ -118,10 +137,23 @@ impl Matrix {
         let runs: BTreeSet<&str> = self.cells.values().map(|cell| cell.run.as_str()).collect();
         // UTC timestamps sort lexicographically.
         let first = runs.first().copied().unwrap_or_default();
-        let last = self.cells.values().map(|cell| cell.at.as_str()).max().unwrap_or_default();
-        let runs = if runs.len() > 1 { format!(" in {} runs", runs.len()) } else { String::new() };
+        let last = self
+            .cells
+            .values()
+            .map(|cell| cell.at.as_str())
+            .max()
+            .unwrap_or_default();
+        let runs = if runs.len() > 1 {
+            format!(" in {} runs", runs.len())
+        } else {
+            String::new()
+        };
         let (commit, machine, failed) = (&origin.commit, &origin.machine, self.failed());
-        let others = if inconclusive > 0 { format!("; {inconclusive} inconclusive") } else { String::new() };
+        let others = if inconclusive > 0 {
+            format!("; {inconclusive} inconclusive")
+        } else {
+            String::new()
+        };
         format!(
             "Commit {commit}, {first} to {last}{runs}, on {machine}: {done} cells run, {failed} failed{others}."
         )
@@ -132,15 +164,24 @@ impl Matrix {
         let mut text = HEAD.to_owned();
         let _ = writeln!(text, "{}\n", self.summary(origin));
         let phases: Vec<String> = Activity::ALL.iter().map(ToString::to_string).collect();
-        let _ = writeln!(text, "| fault | {} |\n|---|{}", phases.join(" | "), "---|".repeat(phases.len()));
+        let _ = writeln!(
+            text,
+            "| fault | {} |\n|---|{}",
+            phases.join(" | "),
+            "---|".repeat(phases.len())
+        );
         let mut notes = String::new();
         for fault in Fault::ALL {
             let cells = Activity::ALL.map(|phase| {
-                self.cells.get(&(fault, phase)).map_or("-".to_owned(), |cell| brief(&cell.result))
+                self.cells
+                    .get(&(fault, phase))
+                    .map_or("-".to_owned(), |cell| brief(&cell.result))
             });
             let _ = writeln!(text, "| {fault} | {} |", cells.join(" | "));
             for phase in Activity::ALL {
-                let Some(cell) = self.cells.get(&(fault, phase)) else { continue };
+                let Some(cell) = self.cells.get(&(fault, phase)) else {
+                    continue;
+                };
                 for message in cell.result.failures.iter().chain(&cell.result.not_injected) {
                     let _ = writeln!(notes, "* {fault}, {phase}: {message}");
                 }
@@ -157,7 +198,11 @@ fn brief(result: &CaseResult) -> String {
     if result.inconclusive().is_some() {
         return "**inconclusive**".to_owned();
     }
-    let verdict = if result.failures.is_empty() { "ok" } else { "**failed**" };
+    let verdict = if result.failures.is_empty() {
+        "ok"
+    } else {
+        "**failed**"
+    };
     match result.outage_s {
         Some(outage_s) => format!("{verdict} {outage_s:.1} s"),
         None => verdict.to_owned(),
@@ -169,11 +214,20 @@ mod tests {
     use super::*;
 
     fn origin() -> Origin {
-        Origin { commit: "c".to_owned(), machine: "m".to_owned() }
+        Origin {
+            commit: "c".to_owned(),
+            machine: "m".to_owned(),
+        }
     }
 
     fn cell(run: &str, at: &str, fault: Fault, phase: Activity, result: CaseResult) -> Cell {
-        Cell { run: run.to_owned(), at: at.to_owned(), fault, phase, result }
+        Cell {
+            run: run.to_owned(),
+            at: at.to_owned(),
+            fault,
+            phase,
+            result,
+        }
     }
 
     fn failure() -> CaseResult {
@@ -193,7 +247,10 @@ mod tests {
         let matrix: Matrix = cells.into_iter().collect();
         assert!(!matrix.passed());
         let page = matrix.page(&origin());
-        assert!(page.contains("Commit c, 1 to 3, on m: 2 cells run, 1 failed."), "{page}");
+        assert!(
+            page.contains("Commit c, 1 to 3, on m: 2 cells run, 1 failed."),
+            "{page}"
+        );
         assert!(
             page.contains("| partition of the data center | - | **failed** 3.2 s | - | - | - |"),
             "{page}"
@@ -205,7 +262,10 @@ mod tests {
     #[test]
     fn reruns_inconclusive_cell() {
         let not_injected = || Some("there is no such disk".to_owned());
-        let inconclusive = CaseResult { not_injected: not_injected(), ..CaseResult::default() };
+        let inconclusive = CaseResult {
+            not_injected: not_injected(),
+            ..CaseResult::default()
+        };
         let mut matrix: Matrix = [
             cell("1", "2", Fault::DiskSlow, Activity::Load, inconclusive),
             cell("1", "3", Fault::Loss, Activity::Load, CaseResult::default()),
@@ -214,19 +274,38 @@ mod tests {
         .collect();
         assert!(!matrix.passed());
         let page = matrix.page(&origin());
-        assert!(page.contains("on m: 1 cells run, 0 failed; 1 inconclusive."), "{page}");
-        assert!(page.contains("| slow disk | - | **inconclusive** | - | - | - |"), "{page}");
-        assert!(page.contains("* slow disk, under load: there is no such disk"), "{page}");
-        let left = Selection { resume: true, ..Selection::default() }.cells(&matrix);
+        assert!(
+            page.contains("on m: 1 cells run, 0 failed; 1 inconclusive."),
+            "{page}"
+        );
+        assert!(
+            page.contains("| slow disk | - | **inconclusive** | - | - | - |"),
+            "{page}"
+        );
+        assert!(
+            page.contains("* slow disk, under load: there is no such disk"),
+            "{page}"
+        );
+        let left = Selection {
+            resume: true,
+            ..Selection::default()
+        }
+        .cells(&matrix);
         let is_left = |fault| left.contains(&(fault, Activity::Load));
         assert!(is_left(Fault::DiskSlow) && !is_left(Fault::Loss));
 
         // A failure takes precedence.
-        let result = CaseResult { not_injected: not_injected(), ..failure() };
+        let result = CaseResult {
+            not_injected: not_injected(),
+            ..failure()
+        };
         matrix.add(cell("1", "2", Fault::DiskSlow, Activity::Load, result));
         let page = matrix.page(&origin());
         assert!(page.contains("on m: 2 cells run, 1 failed."), "{page}");
-        assert!(page.contains("| slow disk | - | **failed** 3.2 s | - | - | - |"), "{page}");
+        assert!(
+            page.contains("| slow disk | - | **failed** 3.2 s | - | - | - |"),
+            "{page}"
+        );
     }
 
     #[test]
@@ -237,10 +316,19 @@ mod tests {
         ]
         .into_iter()
         .collect();
-        matrix.add(cell("4", "5", Fault::Isolate, Activity::Load, CaseResult::default()));
+        matrix.add(cell(
+            "4",
+            "5",
+            Fault::Isolate,
+            Activity::Load,
+            CaseResult::default(),
+        ));
         assert!(matrix.passed());
         let page = matrix.page(&origin());
-        assert!(page.contains("Commit c, 1 to 5 in 2 runs, on m: 2 cells run, 0 failed."), "{page}");
+        assert!(
+            page.contains("Commit c, 1 to 5 in 2 runs, on m: 2 cells run, 0 failed."),
+            "{page}"
+        );
     }
 
     #[test]
@@ -253,13 +341,30 @@ mod tests {
         };
         let all = Fault::ALL.len() * Activity::ALL.len();
         assert_eq!(chosen(&[], &[], false).cells(&matrix).len(), all);
-        matrix.add(cell("1", "2", Fault::Loss, Activity::Load, CaseResult::default()));
-        assert_eq!(chosen(&[], &[], false).cells(&matrix).len(), all, "a full run starts over");
+        matrix.add(cell(
+            "1",
+            "2",
+            Fault::Loss,
+            Activity::Load,
+            CaseResult::default(),
+        ));
+        assert_eq!(
+            chosen(&[], &[], false).cells(&matrix).len(),
+            all,
+            "a full run starts over"
+        );
         assert_eq!(chosen(&[], &[], true).cells(&matrix).len(), all - 1);
         let loss = chosen(&["% loss"], &["load", "idle"], false);
-        assert_eq!(loss.cells(&matrix), [(Fault::Loss, Activity::Load), (Fault::Loss, Activity::Idle)]);
         assert_eq!(
-            Selection { resume: true, ..loss.clone() }.cells(&matrix),
+            loss.cells(&matrix),
+            [(Fault::Loss, Activity::Load), (Fault::Loss, Activity::Idle)]
+        );
+        assert_eq!(
+            Selection {
+                resume: true,
+                ..loss.clone()
+            }
+            .cells(&matrix),
             [(Fault::Loss, Activity::Idle)]
         );
         assert!(

@@ -44,18 +44,32 @@ fn unshare(program: &str, args: &[String]) -> Command {
     if !geteuid().is_root() {
         command.args(["--user", "--map-current-user", "--keep-caps"]);
     }
-    command.args(["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]);
-    command.args(["sh", "-c", "\"$0\" \"$@\"; exit $?", program]).args(args).env(ENV_INSIDE, "1");
+    command.args([
+        "--net",
+        "--mount",
+        "--pid",
+        "--fork",
+        "--kill-child",
+        "--mount-proc",
+    ]);
+    command
+        .args(["sh", "-c", "\"$0\" \"$@\"; exit $?", program])
+        .args(args)
+        .env(ENV_INSIDE, "1");
     command
 }
 
 /// Checks that this host supports the lab.
 pub fn check() -> Result<(), NamespaceError> {
-    let probe = unshare("sh", &["-c".to_owned(), PROBE.to_owned()]).output().map_err(NamespaceError::Run)?;
+    let probe = unshare("sh", &["-c".to_owned(), PROBE.to_owned()])
+        .output()
+        .map_err(NamespaceError::Run)?;
     if probe.status.success() {
         return Ok(());
     }
-    Err(NamespaceError::Unsupported(String::from_utf8_lossy(&probe.stderr).trim().to_owned()))
+    Err(NamespaceError::Unsupported(
+        String::from_utf8_lossy(&probe.stderr).trim().to_owned(),
+    ))
 }
 
 /// Re-executes this process inside the namespaces. Returns `Ok` only if it is already inside.
@@ -66,7 +80,9 @@ pub fn enter() -> Result<(), NamespaceError> {
     check()?;
     let program = env::current_exe().map_err(NamespaceError::Run)?;
     let args: Vec<String> = env::args().skip(1).collect();
-    Err(NamespaceError::Run(unshare(&program.to_string_lossy(), &args).exec()))
+    Err(NamespaceError::Run(
+        unshare(&program.to_string_lossy(), &args).exec(),
+    ))
 }
 
 /// Re-executes the test `name` (its full path) inside the namespaces, where `body` runs.
@@ -84,8 +100,17 @@ pub fn test(name: &str, body: impl FnOnce()) {
     let marker = tempfile::NamedTempFile::new().expect("cannot create the completion marker");
     let program = env::current_exe().map(|path| path.to_string_lossy().into_owned());
     let args = [name, "--exact", "--include-ignored", "--nocapture"].map(str::to_owned);
-    let status =
-        program.and_then(|program| unshare(&program, &args).env(ENV_COMPLETED, marker.path()).status());
-    assert!(status.as_ref().is_ok_and(std::process::ExitStatus::success), "{name} inside: {status:?}");
-    assert!(fs::read_to_string(marker.path()).is_ok_and(|ran| ran == name), "{name} did not run");
+    let status = program.and_then(|program| {
+        unshare(&program, &args)
+            .env(ENV_COMPLETED, marker.path())
+            .status()
+    });
+    assert!(
+        status.as_ref().is_ok_and(std::process::ExitStatus::success),
+        "{name} inside: {status:?}"
+    );
+    assert!(
+        fs::read_to_string(marker.path()).is_ok_and(|ran| ran == name),
+        "{name} did not run"
+    );
 }

@@ -17,9 +17,15 @@ pub fn replace_section(page: &str, part: &str) -> String {
         let (before, section) = rest.split_at(rest.find(heading).unwrap_or(rest.len()));
         parts.splice(0..0, [before, section]);
     }
-    let number = SECTIONS.iter().position(|heading| part.starts_with(heading));
+    let number = SECTIONS
+        .iter()
+        .position(|heading| part.starts_with(heading));
     parts[number.map_or(0, |number| number + 1)] = part;
-    let parts: Vec<&str> = parts.into_iter().map(str::trim_end).filter(|part| !part.is_empty()).collect();
+    let parts: Vec<&str> = parts
+        .into_iter()
+        .map(str::trim_end)
+        .filter(|part| !part.is_empty())
+        .collect();
     parts.join("\n\n") + "\n"
 }
 
@@ -42,13 +48,28 @@ mod tests {
         assert_eq!(page, format!("{CELLS}\n{}\n{SOAK_SECTION}", section(1)));
 
         let page = replace_section(&page, "# The fault matrix\n");
-        assert_eq!(page, format!("# The fault matrix\n\n{}\n{SOAK_SECTION}", section(1)));
+        assert_eq!(
+            page,
+            format!("# The fault matrix\n\n{}\n{SOAK_SECTION}", section(1))
+        );
         let page = replace_section(&page, &section(2));
-        assert_eq!(page, format!("# The fault matrix\n\n{}\n{SOAK_SECTION}", section(2)));
+        assert_eq!(
+            page,
+            format!("# The fault matrix\n\n{}\n{SOAK_SECTION}", section(2))
+        );
         let page = replace_section(&page, "## Network soak test\nstorm\n");
-        assert_eq!(page, format!("# The fault matrix\n\n{}\n## Network soak test\nstorm\n", section(2)));
+        assert_eq!(
+            page,
+            format!(
+                "# The fault matrix\n\n{}\n## Network soak test\nstorm\n",
+                section(2)
+            )
+        );
         let page = replace_section(&page, "## Failover times\n1 s");
         let rest = format!("{}\n## Network soak test\nstorm\n", section(2));
-        assert_eq!(page, format!("# The fault matrix\n\n## Failover times\n1 s\n\n{rest}"));
+        assert_eq!(
+            page,
+            format!("# The fault matrix\n\n## Failover times\n1 s\n\n{rest}")
+        );
     }
 }

@@ -40,7 +40,10 @@ pub fn outage(journal: &Path, run: &str, started_at: Timestamp) -> Result<(f64, 
         Line::Header(_) | Line::Sent(_) | Line::Ended(_) => {}
     })?;
     // A load that ended before the fault does not prove availability.
-    let last = gaps.last().map(|(_, last)| WriteGap { until_us: last.until_us.max(fault_us), ..last });
+    let last = gaps.last().map(|(_, last)| WriteGap {
+        until_us: last.until_us.max(fault_us),
+        ..last
+    });
     let longest = last.map(|gap| gap.length()).fold(longest, Duration::max);
     Ok((longest.as_secs_f64(), count))
 }
@@ -60,7 +63,12 @@ pub async fn missing(
     let fail = &Failure::file("read", journal);
     let mut tail = JournalTail::from_now(journal).map_err(fail)?;
     loop {
-        for ended in tail.read().map_err(fail)?.iter().filter(|ended| is_payment(ended, run)) {
+        for ended in tail
+            .read()
+            .map_err(fail)?
+            .iter()
+            .filter(|ended| is_payment(ended, run))
+        {
             units.remove(&ended.unit);
         }
         if units.is_empty() || Instant::now() > deadline {
@@ -81,7 +89,10 @@ impl JournalTail {
     fn from_now(path: &Path) -> io::Result<Self> {
         let mut file = File::open(path)?;
         file.seek(SeekFrom::End(0))?;
-        Ok(Self { journal: BufReader::new(file), line: Vec::new() })
+        Ok(Self {
+            journal: BufReader::new(file),
+            line: Vec::new(),
+        })
     }
 
     /// Attempts that ended since the previous call.
@@ -134,7 +145,15 @@ mod tests {
     fn sent(number: u32, second: i64, attempt: u32) -> Line {
         let request = json!({});
         let key = format!("{RUN}-{number}-{second}");
-        Line::Sent(Sent { key, attempt, request, write: true, unit: unit(number), at: at(second), at_us: 0 })
+        Line::Sent(Sent {
+            key,
+            attempt,
+            request,
+            write: true,
+            unit: unit(number),
+            at: at(second),
+            at_us: 0,
+        })
     }
 
     fn ended(number: u32, second: i64, outcome: Outcome) -> Line {
@@ -175,18 +194,44 @@ mod tests {
         assert_eq!(longest(), ("4.0".to_owned(), 5));
         // A read does not end a gap.
         record(2, 105, Outcome::Acknowledged(json!({"posting": null})));
-        record(2, 108, Outcome::Unknown { reason: "reset".into() });
+        record(
+            2,
+            108,
+            Outcome::Unknown {
+                reason: "reset".into(),
+            },
+        );
         record(1, 109, paid());
-        assert_eq!(longest(), ("10.0".to_owned(), 6), "unit-2 has a gap from 99 to 109");
+        assert_eq!(
+            longest(),
+            ("10.0".to_owned(), 6),
+            "unit-2 has a gap from 99 to 109"
+        );
         // Retries after the load has ended do not extend the gap.
         writer.write(&sent(2, 108, 2)).unwrap();
         writer.write(&sent(2, 140, 2)).unwrap();
         assert_eq!(longest(), ("10.0".to_owned(), 6));
         // Without any payment, the gap starts at the first request.
-        record(3, 101, Outcome::Unknown { reason: "reset".into() });
+        record(
+            3,
+            101,
+            Outcome::Unknown {
+                reason: "reset".into(),
+            },
+        );
         record(2, 115, paid());
-        record(1, 120, Outcome::Unknown { reason: "reset".into() });
-        assert_eq!(longest(), ("19.0".to_owned(), 7), "unit-3 has a gap from 101 to 120");
+        record(
+            1,
+            120,
+            Outcome::Unknown {
+                reason: "reset".into(),
+            },
+        );
+        assert_eq!(
+            longest(),
+            ("19.0".to_owned(), 7),
+            "unit-3 has a gap from 101 to 120"
+        );
     }
 
     #[tokio::test]
@@ -194,7 +239,9 @@ mod tests {
         let (_dir, path, writer) = journal();
         writer.write(&ended(1, 1, paid())).unwrap();
         let units = BTreeSet::from([unit(1), unit(2)]);
-        let none_paid = missing(&path, RUN, units.clone(), Instant::now()).await.unwrap();
+        let none_paid = missing(&path, RUN, units.clone(), Instant::now())
+            .await
+            .unwrap();
         assert_eq!(none_paid, units, "earlier payments do not count");
 
         let late = Instant::now() + Duration::from_secs(60);
@@ -220,7 +267,11 @@ mod tests {
         let mut file = OpenOptions::new().append(true).open(&path).unwrap();
         file.write_all(half.as_bytes()).unwrap();
         let units = |tail: &mut JournalTail| -> Vec<UnitId> {
-            tail.read().unwrap().into_iter().map(|ended| ended.unit).collect()
+            tail.read()
+                .unwrap()
+                .into_iter()
+                .map(|ended| ended.unit)
+                .collect()
         };
         assert_eq!(units(&mut tail), [unit(1)]);
         assert!(units(&mut tail).is_empty());

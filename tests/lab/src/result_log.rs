@@ -43,13 +43,23 @@ impl<T: Serialize + DeserializeOwned> ResultLog<T> {
         if let Some(dir) = path.parent() {
             fs::create_dir_all(dir)?;
         }
-        let text = if resume && path.exists() { fs::read_to_string(path)? } else { String::new() };
+        let text = if resume && path.exists() {
+            fs::read_to_string(path)?
+        } else {
+            String::new()
+        };
         // A killed run may leave a truncated last line; that case runs again.
-        let lines = text.lines().filter_map(|line| serde_json::from_str::<Line<T>>(line).ok());
+        let lines = text
+            .lines()
+            .filter_map(|line| serde_json::from_str::<Line<T>>(line).ok());
         let same = lines.filter(|line| line.origin == *origin && origin.commit != UNKNOWN);
         let results: Vec<T> = same.map(|line| line.result).collect();
         let temporary = path.with_extension("new");
-        let mut log = Self { file: File::create(&temporary)?, origin: origin.clone(), results: Vec::new() };
+        let mut log = Self {
+            file: File::create(&temporary)?,
+            origin: origin.clone(),
+            results: Vec::new(),
+        };
         for item in results {
             log.add(item)?;
         }
@@ -70,7 +80,10 @@ impl<T: Serialize + DeserializeOwned> ResultLog<T> {
 
     /// Appends a result.
     pub fn add(&mut self, result: T) -> io::Result<()> {
-        let line = Line { origin: self.origin.clone(), result };
+        let line = Line {
+            origin: self.origin.clone(),
+            result,
+        };
         let mut bytes = serde_json::to_vec(&line)?;
         bytes.push(b'\n');
         self.file.write_all(&bytes)?;
@@ -90,9 +103,15 @@ mod tests {
 
     /// Opens the log, appends its length and returns all results.
     fn numbers(path: &Path, commit: &str, machine: &str, resume: bool) -> Vec<usize> {
-        let origin = Origin { commit: commit.to_owned(), machine: machine.to_owned() };
+        let origin = Origin {
+            commit: commit.to_owned(),
+            machine: machine.to_owned(),
+        };
         let mut log = ResultLog::<Number>::open(path, &origin, resume).unwrap();
-        log.add(Number { number: log.results().len() }).unwrap();
+        log.add(Number {
+            number: log.results().len(),
+        })
+        .unwrap();
         log.results().iter().map(|item| item.number).collect()
     }
 
@@ -111,7 +130,11 @@ mod tests {
         assert_eq!(numbers(&path, "b", "another", true), [0]);
         assert_eq!(numbers(&path, "b", "another", false), [0]);
         for _ in 0..2 {
-            assert_eq!(numbers(&path, UNKNOWN, "m", true), [0], "an unknown commit is never resumed");
+            assert_eq!(
+                numbers(&path, UNKNOWN, "m", true),
+                [0],
+                "an unknown commit is never resumed"
+            );
         }
     }
 }

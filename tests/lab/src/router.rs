@@ -28,7 +28,12 @@ pub struct Links {
 impl Links {
     /// Creates a full mesh without impairments.
     pub fn new(networks: usize) -> Self {
-        Self { queues: Arc::new(Mutex::new(vec![vec![LinkQueue::default(); networks]; networks])) }
+        Self {
+            queues: Arc::new(Mutex::new(vec![
+                vec![LinkQueue::default(); networks];
+                networks
+            ])),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Vec<LinkQueue>>> {
@@ -72,17 +77,26 @@ pub async fn forward(
     let started_at = Instant::now();
     let (sender, mut packets) = mpsc::channel(IN_FLIGHT_MAX);
     for from in 0..devices.len() {
-        let (devices, links, sender, route) =
-            (Arc::clone(&devices), links.clone(), sender.clone(), route.clone());
-        let mut rng = StdRng::seed_from_u64(seed.wrapping_add(u64::try_from(from).unwrap_or_default()));
+        let (devices, links, sender, route) = (
+            Arc::clone(&devices),
+            links.clone(),
+            sender.clone(),
+            route.clone(),
+        );
+        let mut rng =
+            StdRng::seed_from_u64(seed.wrapping_add(u64::try_from(from).unwrap_or_default()));
         tokio::spawn(async move {
             let mut packet = [0; PACKET_BYTES_MAX];
             while let Ok(length) = devices[from].recv(&mut packet).await {
                 let packet = &packet[..length];
-                let Some(to) = destination(packet).and_then(&route) else { continue };
+                let Some(to) = destination(packet).and_then(&route) else {
+                    continue;
+                };
                 let now_us = u64::try_from(started_at.elapsed().as_micros()).unwrap_or(u64::MAX);
-                let random =
-                    RandomDraw { loss: rng.random_range(0..1_000), jitter: rng.random_range(0..1_000_000) };
+                let random = RandomDraw {
+                    loss: rng.random_range(0..1_000),
+                    jitter: rng.random_range(0..1_000_000),
+                };
                 if let Some(at_us) = links.arrival_us((from, to), now_us, packet, random) {
                     // A full queue drops the packet.
                     let _ = sender.try_send((at_us, to, packet.to_vec()));
@@ -93,7 +107,9 @@ pub async fn forward(
     let mut in_flight: BinaryHeap<Reverse<ScheduledPacket>> = BinaryHeap::new();
     let mut number = 0;
     loop {
-        let next = in_flight.peek().map(|Reverse(first)| started_at + Duration::from_micros(first.at_us));
+        let next = in_flight
+            .peek()
+            .map(|Reverse(first)| started_at + Duration::from_micros(first.at_us));
         let due = async {
             match next {
                 Some(at) => sleep_until(at).await,

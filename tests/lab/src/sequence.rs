@@ -74,8 +74,17 @@ pub fn plan(seed: u64) -> Vec<ScheduledFault> {
     while at_ms < end_ms {
         let until_ms = (at_ms + rng.random_range(FAULT_MS)).min(end_ms);
         let fault = CANDIDATES[rng.random_range(0..CANDIDATES.len())];
-        let (dc, unit) = (rng.random_range(0..DATA_CENTERS.len()), rng.random_range(1..=UNITS));
-        planned.push(ScheduledFault { fault, dc, unit, from_ms: at_ms, until_ms });
+        let (dc, unit) = (
+            rng.random_range(0..DATA_CENTERS.len()),
+            rng.random_range(1..=UNITS),
+        );
+        planned.push(ScheduledFault {
+            fault,
+            dc,
+            unit,
+            from_ms: at_ms,
+            until_ms,
+        });
         at_ms += rng.random_range(INTERVAL_MS);
     }
     planned
@@ -119,7 +128,9 @@ async fn try_run(
             let (until_ms, _): &(u64, _) = &active[n];
             (*until_ms, Some(n))
         });
-        let Some((at_ms, which)) = begins.into_iter().chain(ends).min() else { break };
+        let Some((at_ms, which)) = begins.into_iter().chain(ends).min() else {
+            break;
+        };
         sleep_until(start + Duration::from_millis(at_ms)).await;
         if let Some(number) = which {
             let (_, expired) = active.swap_remove(number);
@@ -136,25 +147,35 @@ async fn try_run(
         }
     }
     testbed.injector.lab.heal();
-    testbed.await_recovery(&mut result, Some(load.run())).await?;
+    testbed
+        .await_recovery(&mut result, Some(load.run()))
+        .await?;
     testbed.await_closed(&mut result, cut_off).await?;
     let run = load.run().to_owned();
     result.transactions = load.stop().await?.1.total.acknowledged;
-    testbed.verify(&mut result, Some((&run, started_at))).await?;
+    testbed
+        .verify(&mut result, Some((&run, started_at)))
+        .await?;
     Ok(result)
 }
 
 /// Resolves the current leader, falling back to the target data center.
 async fn target(testbed: &Testbed, planned: &ScheduledFault) -> Target {
     let dc = DcId::new(DATA_CENTERS[planned.dc]).unwrap_or_else(|_| crate::case::first_dc());
-    let unit =
-        UnitId::new(format!("unit-{}", planned.unit)).unwrap_or_else(|_| unreachable!("it is a valid name"));
+    let unit = UnitId::new(format!("unit-{}", planned.unit))
+        .unwrap_or_else(|_| unreachable!("it is a valid name"));
     let status = match testbed.injector.cluster.control() {
         Ok(control) => control.status().await.ok(),
         Err(_) => None,
     };
-    let leader = status.and_then(|status| DcId::new(status.leader).ok()).unwrap_or_else(|| dc.clone());
-    Target { dc, units: vec![unit], leader }
+    let leader = status
+        .and_then(|status| DcId::new(status.leader).ok())
+        .unwrap_or_else(|| dc.clone());
+    Target {
+        dc,
+        units: vec![unit],
+        leader,
+    }
 }
 
 #[cfg(test)]
@@ -168,7 +189,11 @@ mod tests {
         for seed in 0..50 {
             let planned = plan(seed);
             assert!(planned.len() >= 4, "{seed}: {planned:?}");
-            assert!(planned.iter().all(|item| item.from_ms < item.until_ms && item.until_ms <= 30_000));
+            assert!(
+                planned
+                    .iter()
+                    .all(|item| item.from_ms < item.until_ms && item.until_ms <= 30_000)
+            );
         }
     }
 }

@@ -39,7 +39,9 @@ pub struct SequenceLog {
 impl SequenceLog {
     /// Opens the log. With `resume`, keeps the existing results of `origin`.
     pub fn open(path: &Path, origin: &Origin, resume: bool) -> io::Result<Self> {
-        Ok(Self { log: ResultLog::open(path, origin, resume)? })
+        Ok(Self {
+            log: ResultLog::open(path, origin, resume)?,
+        })
     }
 
     /// Sequences run so far.
@@ -54,23 +56,52 @@ impl SequenceLog {
 
     /// The sequences that failed.
     pub fn failed(&self) -> impl Iterator<Item = &SequenceResult> {
-        self.results().iter().filter(|item| !item.result.failures.is_empty())
+        self.results()
+            .iter()
+            .filter(|item| !item.result.failures.is_empty())
     }
 
     /// Appends a result with the numbers of effective and scheduled faults.
-    pub fn add(&mut self, seed: u64, faults: usize, planned: usize, result: CaseResult) -> io::Result<()> {
-        self.log.add(SequenceResult { at: Timestamp::now().to_string(), seed, faults, planned, result })
+    pub fn add(
+        &mut self,
+        seed: u64,
+        faults: usize,
+        planned: usize,
+        result: CaseResult,
+    ) -> io::Result<()> {
+        self.log.add(SequenceResult {
+            at: Timestamp::now().to_string(),
+            seed,
+            faults,
+            planned,
+            result,
+        })
     }
 
     /// Totals over all sequences.
     pub fn summary(&self) -> String {
         let faults: usize = self.results().iter().map(|item| item.faults).sum();
-        let planned: usize = self.results().iter().map(|item| item.planned.max(item.faults)).sum();
-        let of = if planned > faults { format!(" (of {planned} planned)") } else { String::new() };
-        let sum =
-            |of: fn(&CaseResult) -> u64| self.results().iter().map(|item| of(&item.result)).sum::<u64>();
+        let planned: usize = self
+            .results()
+            .iter()
+            .map(|item| item.planned.max(item.faults))
+            .sum();
+        let of = if planned > faults {
+            format!(" (of {planned} planned)")
+        } else {
+            String::new()
+        };
+        let sum = |of: fn(&CaseResult) -> u64| {
+            self.results()
+                .iter()
+                .map(|item| of(&item.result))
+                .sum::<u64>()
+        };
         let longest = |of: fn(&CaseResult) -> Option<f64>| {
-            self.results().iter().filter_map(|item| of(&item.result)).fold(0.0, f64::max)
+            self.results()
+                .iter()
+                .filter_map(|item| of(&item.result))
+                .fold(0.0, f64::max)
         };
         format!(
             "Commit {}, on {}: {} sequences of 30 s run (seeds {}), {faults} faults{of}, {} sequences failed. {} payments and {} list transactions acknowledged; longest write gap {:.1} s, longest recovery {:.1} s.",
@@ -95,7 +126,12 @@ impl SequenceLog {
         if self.failed().next().is_some() {
             text.push_str("\n| seed | time | failures |\n|---|---|---|\n");
             for item in self.failed() {
-                let message = item.result.failures.join("; ").replace('|', "/").replace('\n', " ");
+                let message = item
+                    .result
+                    .failures
+                    .join("; ")
+                    .replace('|', "/")
+                    .replace('\n', " ");
                 let _ = writeln!(text, "| {} | {} | {message} |", item.seed, item.at);
             }
         }
@@ -113,9 +149,13 @@ fn seeds(mut seeds: Vec<u64>) -> String {
             _ => ranges.push((seed, seed)),
         }
     }
-    let words = ranges
-        .iter()
-        .map(|(first, last)| if first == last { first.to_string() } else { format!("{first} to {last}") });
+    let words = ranges.iter().map(|(first, last)| {
+        if first == last {
+            first.to_string()
+        } else {
+            format!("{first} to {last}")
+        }
+    });
     words.collect::<Vec<_>>().join(", ")
 }
 
@@ -124,17 +164,33 @@ mod tests {
     use super::*;
 
     fn failure() -> CaseResult {
-        CaseResult { failures: vec!["two | primaries".to_owned()], ..CaseResult::default() }
+        CaseResult {
+            failures: vec!["two | primaries".to_owned()],
+            ..CaseResult::default()
+        }
     }
 
     #[test]
     fn resumes_completed_seeds() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("sequences.jsonl");
-        let origin = Origin { commit: "a".to_owned(), machine: "m".to_owned() };
+        let origin = Origin {
+            commit: "a".to_owned(),
+            machine: "m".to_owned(),
+        };
         let mut log = SequenceLog::open(&path, &origin, true).unwrap();
         for seed in [1, 2, 5] {
-            log.add(seed, 7, 7, if seed == 5 { failure() } else { CaseResult::default() }).unwrap();
+            log.add(
+                seed,
+                7,
+                7,
+                if seed == 5 {
+                    failure()
+                } else {
+                    CaseResult::default()
+                },
+            )
+            .unwrap();
         }
         drop(log);
 
@@ -142,12 +198,18 @@ mod tests {
         assert!(resumed.has(1) && resumed.has(5) && !resumed.has(3));
         let section = resumed.section();
         assert!(
-            section.contains("3 sequences of 30 s run (seeds 1 to 2, 5), 21 faults, 1 sequences failed"),
+            section.contains(
+                "3 sequences of 30 s run (seeds 1 to 2, 5), 21 faults, 1 sequences failed"
+            ),
             "{section}"
         );
         assert!(section.contains("two / primaries |"), "{section}");
         resumed.add(6, 5, 8, CaseResult::default()).unwrap();
-        assert!(resumed.summary().contains(" 26 faults (of 29 planned), "), "{}", resumed.summary());
+        assert!(
+            resumed.summary().contains(" 26 faults (of 29 planned), "),
+            "{}",
+            resumed.summary()
+        );
     }
 
     #[test]
@@ -155,10 +217,22 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("sequences.jsonl");
         let result = r#"{"acknowledged":3,"transactions":4,"failures":[],"not_injected":null}"#;
-        let record = format!(r#""at":"2026-12-01T00:00:00Z","seed":9,"faults":8,"result":{result}"#);
-        std::fs::write(&path, format!("{{\"commit\":\"a\",\"machine\":\"m\",{record}}}\n")).unwrap();
-        let origin = Origin { commit: "a".to_owned(), machine: "m".to_owned() };
+        let record =
+            format!(r#""at":"2026-12-01T00:00:00Z","seed":9,"faults":8,"result":{result}"#);
+        std::fs::write(
+            &path,
+            format!("{{\"commit\":\"a\",\"machine\":\"m\",{record}}}\n"),
+        )
+        .unwrap();
+        let origin = Origin {
+            commit: "a".to_owned(),
+            machine: "m".to_owned(),
+        };
         let log = SequenceLog::open(&path, &origin, true).unwrap();
-        assert!(log.has(9) && log.summary().contains(" 8 faults, "), "{}", log.summary());
+        assert!(
+            log.has(9) && log.summary().contains(" 8 faults, "),
+            "{}",
+            log.summary()
+        );
     }
 }

@@ -28,7 +28,11 @@ impl SoakResult {
     /// The commit, machine and totals.
     pub fn summary(&self, origin: &Origin) -> String {
         let names: Vec<String> = self.failed_over.iter().map(ToString::to_string).collect();
-        let names = if names.is_empty() { String::new() } else { format!(" ({})", names.join(", ")) };
+        let names = if names.is_empty() {
+            String::new()
+        } else {
+            format!(" ({})", names.join(", "))
+        };
         format!(
             "Commit {}, on {}: {} minutes, {} units failed over{names}. {} payments and {} list transactions acknowledged; longest write gap {:.1} s.",
             origin.commit,
@@ -63,21 +67,41 @@ mod tests {
 
     #[test]
     fn reports_failovers_and_violations() {
-        let origin = Origin { commit: "c".to_owned(), machine: "m".to_owned() };
-        let result = CaseResult { outage_s: Some(2.25), acknowledged: 70, ..CaseResult::default() };
-        let mut soak = SoakResult { minutes: 20, failed_over: vec![], result };
+        let origin = Origin {
+            commit: "c".to_owned(),
+            machine: "m".to_owned(),
+        };
+        let result = CaseResult {
+            outage_s: Some(2.25),
+            acknowledged: 70,
+            ..CaseResult::default()
+        };
+        let mut soak = SoakResult {
+            minutes: 20,
+            failed_over: vec![],
+            result,
+        };
         assert!(soak.passed());
         let section = soak.section(&origin);
         assert!(section.starts_with(SOAK), "{section}");
-        assert!(section.contains("on m: 20 minutes, 0 units failed over. 70 payments"), "{section}");
+        assert!(
+            section.contains("on m: 20 minutes, 0 units failed over. 70 payments"),
+            "{section}"
+        );
         assert!(section.ends_with("longest write gap 2.2 s.\n"), "{section}");
 
         soak.failed_over = vec![UnitId::new("unit-2").unwrap()];
         assert!(!soak.passed());
-        assert!(soak.section(&origin).contains("1 units failed over (unit-2)."));
+        assert!(
+            soak.section(&origin)
+                .contains("1 units failed over (unit-2).")
+        );
         soak.failed_over.clear();
         soak.result.failures = vec!["two primaries".to_owned()];
         assert!(!soak.passed());
-        assert!(soak.section(&origin).ends_with("Failures:\n* two primaries\n"));
+        assert!(
+            soak.section(&origin)
+                .ends_with("Failures:\n* two primaries\n")
+        );
     }
 }

@@ -53,7 +53,10 @@ pub enum LabError {
 impl LabError {
     fn system<E: Into<io::Error>>(action: impl Into<String>) -> impl FnOnce(E) -> Self {
         let action = action.into();
-        move |source| Self::System { action, source: source.into() }
+        move |source| Self::System {
+            action,
+            source: source.into(),
+        }
     }
 }
 
@@ -76,11 +79,14 @@ impl Lab {
             let runtime = match Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => runtime,
                 Err(error) => {
-                    let _ = sender.send(Err(LabError::system::<io::Error>("start the router")(error)));
+                    let _ = sender.send(Err(LabError::system::<io::Error>("start the router")(
+                        error,
+                    )));
                     return;
                 }
             };
-            let networks = (0..SUBNETS.len()).map(|network| create_network(network, runtime.handle()));
+            let networks =
+                (0..SUBNETS.len()).map(|network| create_network(network, runtime.handle()));
             match networks.collect::<Result<Vec<_>, _>>() {
                 Ok(networks) => {
                     let (devices, paths): (Vec<_>, Vec<_>) = networks.into_iter().unzip();
@@ -93,7 +99,8 @@ impl Lab {
                 Err(error) => drop(sender.send(Err(error))),
             }
         });
-        let ended = |_| LabError::system::<io::Error>("start the router")(io::ErrorKind::BrokenPipe.into());
+        let ended =
+            |_| LabError::system::<io::Error>("start the router")(io::ErrorKind::BrokenPipe.into());
         let paths = receiver.recv().map_err(ended)??;
         let lab = Self { links, paths };
         lab.heal();
@@ -112,14 +119,18 @@ impl Lab {
 
     /// Network index of a data center.
     pub fn network_of(name: &str) -> usize {
-        DATA_CENTERS.iter().position(|dc| *dc == name).map_or(CLIENTS, |number| number + 1)
+        DATA_CENTERS
+            .iter()
+            .position(|dc| *dc == name)
+            .map_or(CLIENTS, |number| number + 1)
     }
 
     /// Resets all links to their baseline.
     pub fn heal(&self) {
         for from in 0..SUBNETS.len() {
             for to in 0..SUBNETS.len() {
-                self.links.change(from, to, |link| *link = baseline(from, to));
+                self.links
+                    .change(from, to, |link| *link = baseline(from, to));
             }
         }
     }
@@ -165,7 +176,8 @@ impl Lab {
         let path = self.paths[network].clone();
         thread::spawn(move || {
             let namespace = File::open(&path).map_err(LabError::system(format!("open {path}")))?;
-            setns(namespace, CloneFlags::CLONE_NEWNET).map_err(LabError::system("enter a network"))?;
+            setns(namespace, CloneFlags::CLONE_NEWNET)
+                .map_err(LabError::system("enter a network"))?;
             Ok(body())
         })
     }
@@ -175,7 +187,14 @@ impl Lab {
 fn baseline(from: usize, to: usize) -> Link {
     let third = DATA_CENTERS.len();
     let far = (from == third) != (to == third);
-    Link { delay_us: if far { INTER_REGION_US } else { INTRA_REGION_US }, ..Link::default() }
+    Link {
+        delay_us: if far {
+            INTER_REGION_US
+        } else {
+            INTRA_REGION_US
+        },
+        ..Link::default()
+    }
 }
 
 fn route(address: [u8; 4]) -> Option<usize> {
@@ -195,7 +214,8 @@ fn create_network(network: usize, runtime: &Handle) -> Result<(Tun, String), Lab
             thread::park();
         }
     });
-    let ended = |_| LabError::system::<io::Error>("make a network")(io::ErrorKind::BrokenPipe.into());
+    let ended =
+        |_| LabError::system::<io::Error>("make a network")(io::ErrorKind::BrokenPipe.into());
     receiver.recv().map_err(ended)?
 }
 
@@ -210,21 +230,38 @@ fn configure_network(network: usize) -> Result<(Tun, String), LabError> {
     ip(&["addr", "add", &format!("{net}.1/32"), "dev", DEVICE])?;
     ip(&["link", "set", DEVICE, "up"])?;
     let all = format!("{}.{}.0.0/16", PREFIX[0], PREFIX[1]);
-    ip(&["route", "add", &all, "dev", DEVICE, "src", &format!("{net}.1")])?;
+    ip(&[
+        "route",
+        "add",
+        &all,
+        "dev",
+        DEVICE,
+        "src",
+        &format!("{net}.1"),
+    ])?;
     let device = devices.pop().ok_or_else(|| {
         LabError::system::<io::Error>("make a network device")(io::ErrorKind::NotFound.into())
     })?;
-    Ok((device, format!("/proc/{}/task/{}/ns/net", std::process::id(), gettid())))
+    Ok((
+        device,
+        format!("/proc/{}/task/{}/ns/net", std::process::id(), gettid()),
+    ))
 }
 
 fn ip(args: &[&str]) -> Result<(), LabError> {
     let action = format!("run ip {}", args.join(" "));
-    let output = Command::new(IP).args(args).output().map_err(LabError::system(action.clone()))?;
+    let output = Command::new(IP)
+        .args(args)
+        .output()
+        .map_err(LabError::system(action.clone()))?;
     if output.status.success() {
         return Ok(());
     }
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-    Err(LabError::System { action, source: io::Error::other(stderr) })
+    Err(LabError::System {
+        action,
+        source: io::Error::other(stderr),
+    })
 }
 
 #[cfg(test)]
@@ -233,8 +270,11 @@ mod tests {
 
     #[test]
     fn assigns_latencies_and_addresses() {
-        let (chengdu_1, chengdu_2, guiyang_1) =
-            (Lab::network_of("chengdu-1"), Lab::network_of("chengdu-2"), Lab::network_of("guiyang-1"));
+        let (chengdu_1, chengdu_2, guiyang_1) = (
+            Lab::network_of("chengdu-1"),
+            Lab::network_of("chengdu-2"),
+            Lab::network_of("guiyang-1"),
+        );
         assert_eq!((chengdu_1, chengdu_2, guiyang_1), (1, 2, 3));
         assert_eq!(baseline(chengdu_1, chengdu_2).delay_us, INTRA_REGION_US);
         assert_eq!(baseline(chengdu_2, guiyang_1).delay_us, INTER_REGION_US);

@@ -21,7 +21,9 @@ pub fn open(lab: &Lab, cluster: &Cluster) {
     for (number, name) in (0..).zip(DATA_CENTERS) {
         let host = cluster.host(number);
         lab.inside(Lab::network_of(name), move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()?;
             runtime.block_on(async {
                 let mut relays = tokio::task::JoinSet::new();
                 for port in FIRST_PORT..FIRST_PORT + COUNT {
@@ -50,7 +52,11 @@ async fn relay(listener: TcpListener, host: String, port: u16) {
 /// The bank's environment with database ports redirected to the tunnels.
 pub fn environment(cluster: &Cluster) -> Result<Environment, Failure> {
     let mut environment = cluster.environment()?;
-    for replica in environment.units.values_mut().flat_map(|unit| unit.replicas.values_mut()) {
+    for replica in environment
+        .units
+        .values_mut()
+        .flat_map(|unit| unit.replicas.values_mut())
+    {
         replica.port += PORT_OFFSET;
     }
     Ok(environment)

@@ -45,11 +45,16 @@ impl BugInjector {
 
     /// Records `fresh` and returns an older version instead, if stale reads are enabled and one exists.
     pub(crate) fn maybe_stale(&self, owner: &str, list: i64, fresh: Vec<i64>) -> Vec<i64> {
-        let Some(history) = &self.stale else { return fresh };
+        let Some(history) = &self.stale else {
+            return fresh;
+        };
         let mut history = history.lock().unwrap_or_else(PoisonError::into_inner);
         let versions = history.entry((owner.to_owned(), list)).or_default();
         let now = Instant::now();
-        let old = versions.iter().rev().find(|(at, _)| now.duration_since(*at) >= STALE_BY);
+        let old = versions
+            .iter()
+            .rev()
+            .find(|(at, _)| now.duration_since(*at) >= STALE_BY);
         let response = old.map_or_else(|| fresh.clone(), |(_, old)| old.clone());
         versions.push_back((now, fresh));
         if versions.len() > VERSIONS_MAX {

@@ -10,7 +10,9 @@ mod injected_bugs;
 mod transactions;
 
 use axum::Router;
-use dujiang_sdk::{Application, Code, Failure, Message, MessageOutcome, Migration, Transaction, Unit};
+use dujiang_sdk::{
+    Application, Code, Failure, Message, MessageOutcome, Migration, Transaction, Unit,
+};
 use utoipa::OpenApi;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -18,8 +20,11 @@ use utoipa_axum::routes;
 pub use injected_bugs::{BugInjector, InjectedBug};
 pub use transactions::{LISTS_MAX, STEPS_MAX};
 
-const MIGRATIONS: &[Migration] =
-    &[Migration { component: "lists", version: 1, sql: include_str!("sql/001_lists.sql") }];
+const MIGRATIONS: &[Migration] = &[Migration {
+    component: "lists",
+    version: 1,
+    sql: include_str!("sql/001_lists.sql"),
+}];
 
 /// The list-append application.
 #[derive(Debug, Clone, Default)]
@@ -37,7 +42,9 @@ struct ApiDoc;
 impl Lists {
     /// Creates the application with injected bugs, for mutation tests of the checker.
     pub fn with_bugs(bugs: &[InjectedBug]) -> Self {
-        Self { bugs: BugInjector::new(bugs) }
+        Self {
+            bugs: BugInjector::new(bugs),
+        }
     }
 
     fn api(&self) -> OpenApiRouter {
@@ -66,10 +73,18 @@ impl Application for Lists {
     }
 
     async fn receive(&self, _: &Transaction, _: &Unit, _: &Message) -> Result<(), Failure> {
-        Err(Failure::rejected(Code::NotFound, "the lists application accepts no messages"))
+        Err(Failure::rejected(
+            Code::NotFound,
+            "the lists application accepts no messages",
+        ))
     }
 
-    async fn settle(&self, _: &Transaction, _: &Message, _: &MessageOutcome) -> Result<(), Failure> {
+    async fn settle(
+        &self,
+        _: &Transaction,
+        _: &Message,
+        _: &MessageOutcome,
+    ) -> Result<(), Failure> {
         Err(Failure::internal("the lists application sends no messages"))
     }
 }

@@ -35,9 +35,13 @@ const WORKER_THREADS: usize = 2;
 fn main() -> ExitCode {
     let args = Args::parse();
     log_to_stderr();
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(WORKER_THREADS).enable_all().build();
-    let result = runtime.map_err(Into::into).and_then(|runtime| runtime.block_on(serve(args)));
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(WORKER_THREADS)
+        .enable_all()
+        .build();
+    let result = runtime
+        .map_err(Into::into)
+        .and_then(|runtime| runtime.block_on(serve(args)));
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -49,8 +53,12 @@ fn main() -> ExitCode {
 
 async fn serve(args: Args) -> Result<(), Box<dyn std::error::Error>> {
     let shutdown = shutdown_signal()?;
-    let options =
-        Options { listen: args.listen, units: args.units, secret: args.secret, identity: args.identity };
+    let options = Options {
+        listen: args.listen,
+        units: args.units,
+        secret: args.secret,
+        identity: args.identity,
+    };
     for bug in &args.inject_bug {
         tracing::warn!(?bug, "bug injected");
     }

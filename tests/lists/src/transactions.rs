@@ -4,8 +4,8 @@ use axum::extract::Path;
 use axum::{Extension, Json};
 use dujiang_routing::slot_of;
 use dujiang_sdk::{
-    Code, Failure, Parameters, Problem, Rejection, Reply, StoredResponse, Transaction, TransactionBody,
-    UnitContext, Write,
+    Code, Failure, Parameters, Problem, Rejection, Reply, StoredResponse, Transaction,
+    TransactionBody, UnitContext, Write,
 };
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
@@ -26,7 +26,8 @@ const CREATE: &str = "
 const LOCK: &str =
     "SELECT list FROM lists WHERE owner = $1 AND list = ANY ($2) ORDER BY list FOR NO KEY UPDATE";
 const READ: &str = "SELECT elements FROM lists WHERE owner = $1 AND list = $2";
-const APPEND: &str = "UPDATE lists SET elements = elements || $3::bigint WHERE owner = $1 AND list = $2";
+const APPEND: &str =
+    "UPDATE lists SET elements = elements || $3::bigint WHERE owner = $1 AND list = $2";
 const OVERWRITE: &str = "UPDATE lists SET elements = $3 WHERE owner = $1 AND list = $2";
 
 /// One operation of a transaction.
@@ -104,7 +105,8 @@ impl TransactionBody for Transact<'_> {
                 Step::Append { list, element } if self.bugs.loses_updates() => {
                     let mut elements = elements(tx, self.owner, list).await?;
                     elements.push(element);
-                    tx.query(OVERWRITE, &[&self.owner, &list, &elements]).await?;
+                    tx.query(OVERWRITE, &[&self.owner, &list, &elements])
+                        .await?;
                 }
                 Step::Append { list, element } => {
                     tx.query(APPEND, &[&self.owner, &list, &element]).await?;
@@ -118,7 +120,10 @@ impl TransactionBody for Transact<'_> {
 /// Reads a list. A missing row is an empty list.
 async fn elements(tx: &Transaction, owner: &str, list: i64) -> Result<Vec<i64>, Failure> {
     let row = tx.query_opt(READ, &[&owner, &list]).await?;
-    Ok(row.map(|row| row.try_get(0)).transpose()?.unwrap_or_default())
+    Ok(row
+        .map(|row| row.try_get(0))
+        .transpose()?
+        .unwrap_or_default())
 }
 
 /// Appends and reads in one transaction.
@@ -141,14 +146,24 @@ pub(crate) async fn transact(
     write: Write<Steps>,
 ) -> Result<Reply, Rejection> {
     let steps = &write.body.steps;
-    require((1..=STEPS_MAX).contains(&steps.len()), "a transaction has 1 to 16 steps")?;
+    require(
+        (1..=STEPS_MAX).contains(&steps.len()),
+        "a transaction has 1 to 16 steps",
+    )?;
     let negative = steps.iter().any(|step| match *step {
         Step::Append { list, element } => list < 0 || element < 0,
         Step::Read { list } => list < 0,
     });
-    require(!negative, "list numbers and elements must be non-negative integers")?;
+    require(
+        !negative,
+        "list numbers and elements must be non-negative integers",
+    )?;
     validate_owner(&context, &owner)?;
-    let work = Transact { owner: &owner, steps, bugs: &bugs };
+    let work = Transact {
+        owner: &owner,
+        steps,
+        bugs: &bugs,
+    };
     Ok(context.once(&write.key, &work).await?)
 }
 
@@ -185,9 +200,9 @@ pub(crate) async fn read(
     Parameters(of): Parameters<ReadQuery>,
 ) -> Result<Json<ReadResults>, Rejection> {
     let numbers: Result<Vec<i64>, _> = of.of.split(',').map(str::parse).collect();
-    let lists = numbers
-        .ok()
-        .filter(|lists| (1..=LISTS_MAX).contains(&lists.len()) && lists.iter().all(|list| *list >= 0));
+    let lists = numbers.ok().filter(|lists| {
+        (1..=LISTS_MAX).contains(&lists.len()) && lists.iter().all(|list| *list >= 0)
+    });
     let Some(lists) = lists else {
         return Err(Rejection::new(
             Code::RequestInvalid,
@@ -195,19 +210,35 @@ pub(crate) async fn read(
         ));
     };
     validate_owner(&context, &owner)?;
-    let values = context.read(&Read { owner: &owner, lists: &lists }).await?;
-    let aged = lists.iter().zip(values).map(|(list, fresh)| bugs.maybe_stale(&owner, *list, fresh));
-    Ok(Json(ReadResults { lists: aged.collect() }))
+    let values = context
+        .read(&Read {
+            owner: &owner,
+            lists: &lists,
+        })
+        .await?;
+    let aged = lists
+        .iter()
+        .zip(values)
+        .map(|(list, fresh)| bugs.maybe_stale(&owner, *list, fresh));
+    Ok(Json(ReadResults {
+        lists: aged.collect(),
+    }))
 }
 
 /// Checks that the owner is well-formed and belongs to this unit.
 fn validate_owner(context: &UnitContext, owner: &str) -> Result<(), Rejection> {
     let valid = (1..=OWNER_LEN_MAX).contains(&owner.len())
-        && owner.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+        && owner
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
     require(valid, "an owner is 1 to 32 of A-Z, a-z, 0-9, '-'")?;
     Ok(context.require(slot_of(owner.as_bytes()))?)
 }
 
 fn require(condition: bool, detail: &str) -> Result<(), Rejection> {
-    if condition { Ok(()) } else { Err(Rejection::new(Code::RequestInvalid, detail)) }
+    if condition {
+        Ok(())
+    } else {
+        Err(Rejection::new(Code::RequestInvalid, detail))
+    }
 }

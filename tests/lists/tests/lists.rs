@@ -35,16 +35,30 @@ impl Instance {
         secret(dir.path());
         let identity = instance_identity(dir.path(), "app");
         let secret = dir.path().join("secret");
-        let options = Options { listen: "127.0.0.1:0".parse().unwrap(), units, secret, identity };
-        let server = Server::bind(Lists::with_bugs(bugs), &options).await.unwrap();
+        let options = Options {
+            listen: "127.0.0.1:0".parse().unwrap(),
+            units,
+            secret,
+            identity,
+        };
+        let server = Server::bind(Lists::with_bugs(bugs), &options)
+            .await
+            .unwrap();
         let url = format!("https://{}/v1/lists", server.address());
         tokio::spawn(server.run(std::future::pending()));
-        Self { url, http: gateway_client(), _dir: dir, _postgres: postgres }
+        Self {
+            url,
+            http: gateway_client(),
+            _dir: dir,
+            _postgres: postgres,
+        }
     }
 
     /// Sends the request, retrying on 503.
     async fn call(&self, request: reqwest::RequestBuilder) -> (u16, Value) {
-        let request = request.header("dujiang-unit", "unit-1").header("dujiang-epoch", 1);
+        let request = request
+            .header("dujiang-unit", "unit-1")
+            .header("dujiang-epoch", 1);
         wait_for("a response", || async {
             let response = request.try_clone().unwrap().send().await.unwrap();
             let status = response.status().as_u16();
@@ -55,12 +69,16 @@ impl Instance {
     }
 
     async fn transact(&self, key: &str, steps: Value) -> (u16, Value) {
-        let request = self.http.post(format!("{}/o/transactions", self.url)).header("idempotency-key", key);
+        let request = self
+            .http
+            .post(format!("{}/o/transactions", self.url))
+            .header("idempotency-key", key);
         self.call(request.json(&json!({ "steps": steps }))).await
     }
 
     async fn read(&self, path: &str) -> (u16, Value) {
-        self.call(self.http.get(format!("{}{path}", self.url))).await
+        self.call(self.http.get(format!("{}{path}", self.url)))
+            .await
     }
 
     /// Runs concurrent clients and returns the observed history.
@@ -98,14 +116,23 @@ async fn appends_are_idempotent_and_serializable() {
     let steps = json!([{"do": "append", "list": 1, "element": 5}, {"do": "read", "list": 1}, {"do": "read", "list": 2}]);
     let first = lists.transact("k", steps.clone()).await;
     assert_eq!(first, (200, json!({"lists": [[5], []]})));
-    assert_eq!(lists.transact("k", steps).await, first, "a retry is replayed");
-    assert_eq!(lists.read("/o?of=1,2").await, (200, json!({"lists": [[5], []]})));
+    assert_eq!(
+        lists.transact("k", steps).await,
+        first,
+        "a retry is replayed"
+    );
+    assert_eq!(
+        lists.read("/o?of=1,2").await,
+        (200, json!({"lists": [[5], []]}))
+    );
     for path in ["/o?of=", "/o?of=1,,2", "/o?of=-1", "/o"] {
         assert_eq!(lists.read(path).await.0, 400, "{path}");
     }
-    for steps in
-        [json!([]), json!([{"do": "append", "list": -1, "element": 1}]), json!([{"do": "forget", "list": 1}])]
-    {
+    for steps in [
+        json!([]),
+        json!([{"do": "append", "list": -1, "element": 1}]),
+        json!([{"do": "forget", "list": 1}]),
+    ] {
         assert_eq!(lists.transact("bad", steps).await.0, 400);
     }
     let history = lists.history().await;
@@ -118,7 +145,15 @@ async fn appends_are_idempotent_and_serializable() {
 async fn checker_detects_lost_updates() {
     let lists = Instance::start(&[InjectedBug::LostUpdate]).await;
     let report = check(&lists.history().await).unwrap();
-    let kinds: Vec<_> = report.findings.iter().map(|finding| finding.anomaly).collect();
-    let lost = [Anomaly::LostUpdate, Anomaly::LostAppend, Anomaly::IncompatibleOrder];
+    let kinds: Vec<_> = report
+        .findings
+        .iter()
+        .map(|finding| finding.anomaly)
+        .collect();
+    let lost = [
+        Anomaly::LostUpdate,
+        Anomaly::LostAppend,
+        Anomaly::IncompatibleOrder,
+    ];
     assert!(lost.iter().any(|kind| kinds.contains(kind)), "{kinds:?}");
 }

@@ -26,7 +26,10 @@ pub fn setting_of(set: &SyncSet) -> Setting {
 }
 
 fn set_of(setting: Setting) -> SyncSet {
-    SyncSet { members: setting.list().map(dc_id).collect(), required_acks: setting.required_acks }
+    SyncSet {
+        members: setting.list().map(dc_id).collect(),
+        required_acks: setting.required_acks,
+    }
 }
 
 impl World {
@@ -48,7 +51,11 @@ impl World {
             diverged: matches!(replica.mismatch, Some(Mismatch::Diverged | Mismatch::Ahead)),
             wal_removed: replica.mismatch == Some(Mismatch::Removed),
             health: ReplicaHealth::default(),
-            busy: if promoting { Some(PROMOTE) } else { replica.busy },
+            busy: if promoting {
+                Some(PROMOTE)
+            } else {
+                replica.busy
+            },
         }
     }
 
@@ -58,8 +65,13 @@ impl World {
         match db.process {
             Process::Down if db.sealed && db.content == Content::Present => {
                 let start = db.flushed.saturating_sub(1);
-                let sealed = Position { timeline: db.timeline(), flushed: Lsn(db.end_of(start)) };
-                Seen::Stopped { sealed: Some(sealed) }
+                let sealed = Position {
+                    timeline: db.timeline(),
+                    flushed: Lsn(db.end_of(start)),
+                };
+                Seen::Stopped {
+                    sealed: Some(sealed),
+                }
             }
             Process::Down => Seen::Stopped { sealed: None },
             _ if !responses => Seen::Starting,
@@ -82,7 +94,10 @@ impl World {
                 applied: self.observe_applied(at),
                 confirmed: replica.confirmed.clone(),
                 standbys: self.observe_standbys(at),
-                position: Some(Position { timeline: db.timeline(), flushed: Lsn(db.end_of(db.flushed)) }),
+                position: Some(Position {
+                    timeline: db.timeline(),
+                    flushed: Lsn(db.end_of(db.flushed)),
+                }),
                 healthy: self.now.saturating_sub(replica.probed)
                     <= self.options.timing(replica.timing()).probe_ms_max * MS,
             },
@@ -92,8 +107,19 @@ impl World {
     fn observe_applied(&self, at: ReplicaId) -> Option<SyncSet> {
         let relaxed = self.options.has_bug(InjectedBug::RelaxBeforeRecording)
             && self.db(at).file_setting.required_acks == 0;
-        let recorded = || self.replica(at).record.as_ref()?.status.desired_set().cloned();
-        if relaxed { recorded() } else { Some(set_of(self.db(at).file_setting)) }
+        let recorded = || {
+            self.replica(at)
+                .record
+                .as_ref()?
+                .status
+                .desired_set()
+                .cloned()
+        };
+        if relaxed {
+            recorded()
+        } else {
+            Some(set_of(self.db(at).file_setting))
+        }
     }
 
     /// Injected bug: stops waiting for a lost standby.
@@ -114,7 +140,10 @@ impl World {
         let count = if by_replay { db.replayed } else { db.flushed };
         let timeline = count.checked_sub(1).map_or(0, |last| db.log[last].timeline);
         let known = receiving || by_replay || db.replayed == db.flushed;
-        known.then(|| Position { timeline, flushed: Lsn(db.end_of(count)) })
+        known.then(|| Position {
+            timeline,
+            flushed: Lsn(db.end_of(count)),
+        })
     }
 
     fn observe_standbys(&self, at: ReplicaId) -> std::collections::BTreeMap<DcId, StandbyReport> {
@@ -125,18 +154,24 @@ impl World {
             flushed: Lsn(db.end_of(flushed.min(db.log.len()))),
             lag_bytes: all.saturating_sub(db.end_of(flushed.min(db.log.len()))),
         };
-        db.senders.iter().map(|(dc, sender)| (dc_id(*dc), standby(sender.flushed))).collect()
+        db.senders
+            .iter()
+            .map(|(dc, sender)| (dc_id(*dc), standby(sender.flushed)))
+            .collect()
     }
 
     /// A set is confirmed once every process has read it *and* enough members have flushed a commit made later.
     fn follow_confirmation(&mut self, at: ReplicaId) {
-        let Some((setting, from)) = self.replica(at).confirming else { return };
+        let Some((setting, from)) = self.replica(at).confirming else {
+            return;
+        };
         let db = self.db(at);
         if !db.is_primary() || db.file_setting != setting {
             return;
         }
         if self.options.has_bug(InjectedBug::ConfirmByStatistics) {
-            if setting.list().filter(|dc| db.reports_sync(*dc)).count() >= usize::from(setting.required_acks)
+            if setting.list().filter(|dc| db.reports_sync(*dc)).count()
+                >= usize::from(setting.required_acks)
             {
                 self.replica_mut(at).confirmed = Some(set_of(setting));
             }
@@ -154,7 +189,9 @@ impl World {
                 let replica = self.replica_mut(at);
                 replica.confirmed = Some(set_of(setting));
                 replica.confirming = None;
-                self.log(Proc::Agent(at.dc), || format!("{at}: the sync set is confirmed"));
+                self.log(Proc::Agent(at.dc), || {
+                    format!("{at}: the sync set is confirmed")
+                });
             }
             _ => {}
         }
@@ -206,28 +243,46 @@ impl World {
             return;
         };
         let duration = self.between(100, 3 * MS);
-        self.after(duration, Proc::Agent(at.dc), Event::Act { at, step, record: Box::new(record) });
+        self.after(
+            duration,
+            Proc::Agent(at.dc),
+            Event::Act {
+                at,
+                step,
+                record: Box::new(record),
+            },
+        );
     }
 
     fn is_promoting(&self, at: ReplicaId) -> bool {
-        self.replica(at).promoting.is_some_and(|(_, since)| self.now.saturating_sub(since) < PROMOTION_MAX)
+        self.replica(at)
+            .promoting
+            .is_some_and(|(_, since)| self.now.saturating_sub(since) < PROMOTION_MAX)
     }
 
     fn persist_epoch(&mut self, at: ReplicaId, epoch: Epoch, then: Continuation) {
         let replica = self.replica_mut(at);
         replica.persisting = true;
         let duration = self.between(200, 3 * MS) + self.stalled_for(at.dc);
-        self.after(duration, Proc::Agent(at.dc), Event::Persisted { at, epoch, then });
+        self.after(
+            duration,
+            Proc::Agent(at.dc),
+            Event::Persisted { at, epoch, then },
+        );
     }
 
     pub(crate) fn act(&mut self, at: ReplicaId, step: Step, record: &Unit) {
-        let Some(action) = step.action.clone() else { return };
+        let Some(action) = step.action.clone() else {
+            return;
+        };
         if self.replica(at).persisting && action != Action::StopNow {
             return;
         }
         let again = self.replica(at).last_action.as_ref() == Some(&action);
         if !again {
-            self.log(Proc::Agent(at.dc), || format!("{at}: {action:?}, because {}", step.reason));
+            self.log(Proc::Agent(at.dc), || {
+                format!("{at}: {action:?}, because {}", step.reason)
+            });
             self.replica_mut(at).last_action = Some(action.clone());
         }
         self.fault_at_action(at);
@@ -328,8 +383,12 @@ impl World {
 
     /// Injected bug: does not detach from an unreachable home.
     fn skips_detach(&self, at: ReplicaId) -> bool {
-        let Some(dc) = self.db(at).file_upstream else { return false };
-        let reached = self.processes.runs(Proc::Postgres(ReplicaId { dc, unit: at.unit }))
+        let Some(dc) = self.db(at).file_upstream else {
+            return false;
+        };
+        let reached = self
+            .processes
+            .runs(Proc::Postgres(ReplicaId { dc, unit: at.unit }))
             && self.net.passes(Channel::Replication, dc, at.dc);
         !reached && self.options.has_bug(InjectedBug::DetachIfReached)
     }
@@ -379,7 +438,11 @@ impl World {
             self.after(
                 duration,
                 Proc::Agent(at.dc),
-                Event::Persisted { at, epoch, then: Continuation::Fence },
+                Event::Persisted {
+                    at,
+                    epoch,
+                    then: Continuation::Fence,
+                },
             );
         }
     }
@@ -415,14 +478,22 @@ impl World {
     }
 
     pub(crate) fn work_done(&mut self, at: ReplicaId, source: Dc) {
-        let Some(kind) = self.replica_mut(at).busy.take() else { return };
-        let from = ReplicaId { dc: source, unit: at.unit };
+        let Some(kind) = self.replica_mut(at).busy.take() else {
+            return;
+        };
+        let from = ReplicaId {
+            dc: source,
+            unit: at.unit,
+        };
         let done = match kind {
             "init" => self.initialised(at),
             _ => self.copied(at, from, kind == "rewind"),
         };
         self.log(Proc::Agent(at.dc), || {
-            format!("{at}: {kind} is {}", if done { "done" } else { "not possible now" })
+            format!(
+                "{at}: {kind} is {}",
+                if done { "done" } else { "not possible now" }
+            )
         });
         self.checker.touch(at.unit);
         self.reconcile(at);

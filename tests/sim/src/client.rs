@@ -38,9 +38,23 @@ impl World {
         state.unsettled = Some((key, tries + 1));
         let attempt = clients.attempts.len() as u64;
         state.waiting = Some(attempt);
-        clients.attempts.push(Attempt { client, unit: state.unit, key, gateway });
-        self.send(Channel::Traffic, CLIENT_SITE, Proc::Gateway(gateway), &Message::Request { attempt });
-        self.after(TIMEOUT, Proc::Client(client), Event::ClientTimeout { client, attempt });
+        clients.attempts.push(Attempt {
+            client,
+            unit: state.unit,
+            key,
+            gateway,
+        });
+        self.send(
+            Channel::Traffic,
+            CLIENT_SITE,
+            Proc::Gateway(gateway),
+            &Message::Request { attempt },
+        );
+        self.after(
+            TIMEOUT,
+            Proc::Client(client),
+            Event::ClientTimeout { client, attempt },
+        );
     }
 
     pub(crate) fn client_timeout(&mut self, client: usize, attempt: u64) {

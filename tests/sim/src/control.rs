@@ -19,7 +19,9 @@ use crate::event::{Event, Message};
 use crate::network::Channel;
 use crate::state::control::{PendingWrite, UnitState};
 use crate::state::gateway::Route;
-use crate::topology::{CONTROL_SITE, DC_COUNT, Dc, Proc, ReplicaId, dc_id, dc_index, unit_id, unit_index};
+use crate::topology::{
+    CONTROL_SITE, DC_COUNT, Dc, Proc, ReplicaId, dc_id, dc_index, unit_id, unit_index,
+};
 use crate::trace::{MS, Micros};
 use crate::world::World;
 
@@ -37,7 +39,11 @@ impl World {
             if forgets {
                 memory.last_grant_ms = 0;
             }
-            UnitState { memory, reports: BTreeMap::new(), arrived_ms: BTreeMap::new() }
+            UnitState {
+                memory,
+                reports: BTreeMap::new(),
+                arrived_ms: BTreeMap::new(),
+            }
         };
         let units = (0..self.unit_count).map(|_| memory()).collect();
         let control = &mut self.control;
@@ -58,8 +64,14 @@ impl World {
     }
 
     pub(crate) fn control_report(&mut self, report: AgentReport) {
-        let Some(dc) = dc_index(&report.dc) else { return };
-        let sessions = self.control.sessions.entry(dc).or_insert_with(|| (String::new(), 0, BTreeSet::new()));
+        let Some(dc) = dc_index(&report.dc) else {
+            return;
+        };
+        let sessions = self
+            .control
+            .sessions
+            .entry(dc)
+            .or_insert_with(|| (String::new(), 0, BTreeSet::new()));
         if sessions.2.contains(&report.session)
             || (sessions.0 == report.session && sessions.1 >= report.sequence)
         {
@@ -73,23 +85,55 @@ impl World {
         let now_ms = self.clock_ms(CONTROL_SITE);
         let mut leases = BTreeMap::new();
         for (unit, epoch) in &report.renew {
-            let Some(index) = unit_index(unit) else { continue };
+            let Some(index) = unit_index(unit) else {
+                continue;
+            };
             if may_grant(self.control.unit(index), &report.dc, *epoch) {
                 self.control.units[index].memory.last_grant_ms = now_ms;
-                let ttl_ms = self.options.timing(self.control.unit(index).status.timing).lease_ms;
-                leases.insert(unit.clone(), Lease { epoch: *epoch, ttl_ms });
+                let ttl_ms = self
+                    .options
+                    .timing(self.control.unit(index).status.timing)
+                    .lease_ms;
+                leases.insert(
+                    unit.clone(),
+                    Lease {
+                        epoch: *epoch,
+                        ttl_ms,
+                    },
+                );
             }
         }
-        let reply =
-            AgentReply { is_leader: true, leases, revision: self.control.store.revision, preflight: None };
+        let reply = AgentReply {
+            is_leader: true,
+            leases,
+            revision: self.control.store.revision,
+            preflight: None,
+        };
         let session = report.session.parse().unwrap_or(0);
-        let message = Message::Reply { session, sequence: report.sequence, reply };
-        self.send(Channel::AgentControl, CONTROL_SITE, Proc::Agent(dc), &message);
+        let message = Message::Reply {
+            session,
+            sequence: report.sequence,
+            reply,
+        };
+        self.send(
+            Channel::AgentControl,
+            CONTROL_SITE,
+            Proc::Agent(dc),
+            &message,
+        );
         for (unit, replica) in report.units {
-            let Some(index) = unit_index(&unit) else { continue };
+            let Some(index) = unit_index(&unit) else {
+                continue;
+            };
             self.check_report(ReplicaId { dc, unit: index }, &replica);
             let memory = &mut self.control.units[index];
-            memory.reports.insert(report.dc.clone(), Observation { report: replica, age_ms: 0 });
+            memory.reports.insert(
+                report.dc.clone(),
+                Observation {
+                    report: replica,
+                    age_ms: 0,
+                },
+            );
             memory.arrived_ms.insert(report.dc.clone(), now_ms);
             self.decide_unit(index);
         }
@@ -98,7 +142,12 @@ impl World {
     pub(crate) fn control_list(&mut self, dc: Dc) {
         for unit in 0..self.unit_count {
             let record = Message::Record(Box::new(self.control.unit(unit).clone()));
-            self.send(Channel::AgentControl, CONTROL_SITE, Proc::Agent(dc), &record);
+            self.send(
+                Channel::AgentControl,
+                CONTROL_SITE,
+                Proc::Agent(dc),
+                &record,
+            );
         }
         // The resync also delivers a routing table that the gateway missed.
         self.send_table(dc);
@@ -107,10 +156,15 @@ impl World {
     pub(crate) fn control_gateway_report(&mut self, dc: Dc, report: GatewayReport) {
         let now_ms = self.clock_ms(CONTROL_SITE);
         let behind = report.table < self.control.store.revision;
-        let newer =
-            self.control.gateways.get(&dc_id(dc)).is_none_or(|seen| seen.report.table <= report.table);
+        let newer = self
+            .control
+            .gateways
+            .get(&dc_id(dc))
+            .is_none_or(|seen| seen.report.table <= report.table);
         if newer {
-            self.control.gateways.insert(dc_id(dc), Observation { report, age_ms: 0 });
+            self.control
+                .gateways
+                .insert(dc_id(dc), Observation { report, age_ms: 0 });
             self.control.gateways_ms.insert(dc_id(dc), now_ms);
         }
         if behind {
@@ -136,13 +190,21 @@ impl World {
         }
         let record = &control.store.units[unit];
         let shortens = self.options.has_bug(InjectedBug::ShortenAtOnce);
-        let timing = self.options.timing(if shortens { self.plan.timing } else { record.status.timing });
+        let timing = self.options.timing(if shortens {
+            self.plan.timing
+        } else {
+            record.status.timing
+        });
         let trusting = self.options.has_bug(InjectedBug::UnknownIsAbsent);
         let guesses = trusting.then(|| with_guesses(record, &memory.reports, timing.fresh_ms));
         let requested = control.store.operations.iter().find(|operation| {
-            operation.status.state == OperationState::Pending && operation.spec.target.name == record.name()
+            operation.status.state == OperationState::Pending
+                && operation.spec.target.name == record.name()
         });
-        let around = SafetyContext { timing: self.plan.timing, ..SafetyContext::default() };
+        let around = SafetyContext {
+            timing: self.plan.timing,
+            ..SafetyContext::default()
+        };
         let view = View {
             unit: record,
             reports: guesses.as_ref().unwrap_or(&memory.reports),
@@ -153,17 +215,23 @@ impl World {
             wall: wall(now_ms),
             timing: &timing,
         };
-        let Decision::Change(change) = decide(&view, &mut memory.memory) else { return };
+        let Decision::Change(change) = decide(&view, &mut memory.memory) else {
+            return;
+        };
         let elected = record.status.phase == Phase::Electing;
-        let missing = record
-            .spec
-            .replicas
-            .iter()
-            .any(|dc| view.reports.get(dc).is_none_or(|seen| seen.age_ms > timing.fresh_ms));
+        let missing = record.spec.replicas.iter().any(|dc| {
+            view.reports
+                .get(dc)
+                .is_none_or(|seen| seen.age_ms > timing.fresh_ms)
+        });
         if elected && missing && self.options.has_bug(InjectedBug::WaitForAll) {
             return;
         }
-        let intent = PendingWrite { unit, based_on: record.metadata.revision, change: *change };
+        let intent = PendingWrite {
+            unit,
+            based_on: record.metadata.revision,
+            change: *change,
+        };
         let duration = self.between(200, 5 * MS);
         self.after(duration, Proc::Control, Event::Write(Box::new(intent)));
         self.fault_at_decision();
@@ -182,8 +250,10 @@ impl World {
         record.metadata.revision = revision;
         let record = record.clone();
         for effect in intent.change.operations {
-            if let Some(operation) =
-                store.operations.iter_mut().find(|operation| operation.name() == effect.id.as_str())
+            if let Some(operation) = store
+                .operations
+                .iter_mut()
+                .find(|operation| operation.name() == effect.id.as_str())
             {
                 effect.apply(&mut operation.status);
             }
@@ -206,7 +276,12 @@ impl World {
         }
         for dc in 0..DC_COUNT {
             let message = Message::Record(Box::new(record.clone()));
-            self.send(Channel::AgentControl, CONTROL_SITE, Proc::Agent(dc), &message);
+            self.send(
+                Channel::AgentControl,
+                CONTROL_SITE,
+                Proc::Agent(dc),
+                &message,
+            );
         }
         self.publish_routes();
     }
@@ -224,9 +299,16 @@ impl World {
             epoch: unit.status.epoch,
             hold: unit.status.phase.holds(),
         };
-        let table =
-            Message::Table { version: store.revision, routes: store.units.iter().map(route).collect() };
-        self.send(Channel::GatewayControl, CONTROL_SITE, Proc::Gateway(dc), &table);
+        let table = Message::Table {
+            version: store.revision,
+            routes: store.units.iter().map(route).collect(),
+        };
+        self.send(
+            Channel::GatewayControl,
+            CONTROL_SITE,
+            Proc::Gateway(dc),
+            &table,
+        );
     }
 
     /// Requests a random, possibly invalid move.
@@ -234,23 +316,42 @@ impl World {
         let unit = self.rng.random_range(0..self.unit_count);
         let to = dc_id(self.rng.random_range(0..DC_COUNT));
         let number = self.fresh_id();
-        self.log(Proc::World, || format!("an operator requests a move of {} to {to}", unit_id(unit)));
+        self.log(Proc::World, || {
+            format!("an operator requests a move of {} to {to}", unit_id(unit))
+        });
         let store = &mut self.control.store;
         store.revision.0 += 1;
-        let spec = OperationSpec::new(&Move { unit: unit_id(unit), to }).by("operator");
-        store.operations.push(Operation::new(format!("move-{number}"), spec, OperationStatus::default()));
+        let spec = OperationSpec::new(&Move {
+            unit: unit_id(unit),
+            to,
+        })
+        .by("operator");
+        store.operations.push(Operation::new(
+            format!("move-{number}"),
+            spec,
+            OperationStatus::default(),
+        ));
     }
 }
 
 /// Derives wall-clock time from the control plane's clock.
 pub(crate) fn wall(now_ms: u64) -> Timestamp {
-    i64::try_from(now_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok()).unwrap_or(Timestamp::MAX)
+    i64::try_from(now_ms)
+        .ok()
+        .and_then(|ms| Timestamp::from_millisecond(ms).ok())
+        .unwrap_or(Timestamp::MAX)
 }
 
 /// A claim in one line.
 pub fn show_claim(claim: &Claim) -> String {
     let members: Vec<&str> = claim.set.members.iter().map(DcId::as_str).collect();
-    format!("{}@{} any {} of {{{}}}", claim.epoch, claim.primary, claim.set.required_acks, members.join(", "))
+    format!(
+        "{}@{} any {} of {{{}}}",
+        claim.epoch,
+        claim.primary,
+        claim.set.required_acks,
+        members.join(", ")
+    )
 }
 
 /// Injected bug: treats unreachable replicas as stopped and empty.

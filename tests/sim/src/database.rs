@@ -28,8 +28,11 @@ impl World {
         db.sealed = false;
         db.upstream = db.file_upstream;
         db.open = false;
-        let duration =
-            if self.plan.fast { self.between(MS, 20 * MS) } else { self.between(20 * MS, 400 * MS) };
+        let duration = if self.plan.fast {
+            self.between(MS, 20 * MS)
+        } else {
+            self.between(20 * MS, 400 * MS)
+        };
         self.after(duration, Proc::Postgres(at), Event::Started { at });
     }
 
@@ -53,15 +56,26 @@ impl World {
         }
         db.process = Process::Promoting;
         let behind = db.flushed.saturating_sub(db.replayed) as u64;
-        let duration =
-            if self.plan.fast { self.between(MS, 10 * MS) } else { self.between(10 * MS, 200 * MS) };
-        self.after(duration + behind * MS, Proc::Postgres(at), Event::Promoted { at, timeline });
+        let duration = if self.plan.fast {
+            self.between(MS, 10 * MS)
+        } else {
+            self.between(10 * MS, 200 * MS)
+        };
+        self.after(
+            duration + behind * MS,
+            Proc::Postgres(at),
+            Event::Promoted { at, timeline },
+        );
     }
 
     pub(crate) fn promoted(&mut self, at: ReplicaId, timeline: u32) {
         let stalled = self.stalled_for(at.dc);
         if stalled > 0 {
-            self.after(stalled + MS, Proc::Postgres(at), Event::Promoted { at, timeline });
+            self.after(
+                stalled + MS,
+                Proc::Postgres(at),
+                Event::Promoted { at, timeline },
+            );
             return;
         }
         if self.db(at).process != Process::Promoting {
@@ -86,7 +100,9 @@ impl World {
         // Cascading standbys reconnect on the new timeline.
         self.hang_up_all(at);
         self.db_mut(at).senders.clear();
-        self.log(Proc::Postgres(at), || format!("is primary on timeline {timeline}"));
+        self.log(Proc::Postgres(at), || {
+            format!("is primary on timeline {timeline}")
+        });
         if let Some(epoch) = self.replica(at).primary_epoch {
             self.check_promotion(at, epoch);
         }
@@ -162,12 +178,16 @@ impl World {
 
     /// Cancels one commit's wait for standbys. PostgreSQL then reports success with a warning.
     pub fn cancel_one(&mut self, at: ReplicaId) {
-        let Some((&index, &waiter)) = self.db(at).waiting.iter().next() else { return };
+        let Some((&index, &waiter)) = self.db(at).waiting.iter().next() else {
+            return;
+        };
         if index >= self.db(at).flushed {
             return;
         }
         self.db_mut(at).waiting.remove(&index);
-        self.log(Proc::Postgres(at), || format!("attempt {} is cancelled while it waits", waiter.attempt));
+        self.log(Proc::Postgres(at), || {
+            format!("attempt {} is cancelled while it waits", waiter.attempt)
+        });
         if self.options.has_bug(crate::InjectedBug::TrustCancelled) {
             self.acknowledge(at, vec![(index, waiter)], None);
         } else {
@@ -188,18 +208,29 @@ impl World {
             self.respond(at, attempt, Outcome::NotExecuted);
             return;
         }
-        if let Some(index) = first.filter(|_| self.options.has_bug(crate::InjectedBug::ReplayAtOnce)) {
+        if let Some(index) =
+            first.filter(|_| self.options.has_bug(crate::InjectedBug::ReplayAtOnce))
+        {
             self.acknowledge(at, vec![(index, Waiter { attempt })], None);
             return;
         }
-        let kind = if first.is_some() { RecordKind::Retry { key } } else { RecordKind::Write { key } };
+        let kind = if first.is_some() {
+            RecordKind::Retry { key }
+        } else {
+            RecordKind::Write { key }
+        };
         let index = self.write_record(at, kind);
         self.db_mut(at).waiting.insert(index, Waiter { attempt });
     }
 
     /// Acknowledges commits, which must then never be lost. `setting` is the releasing walsender's; `None` if
     /// no standby was waited for.
-    pub fn acknowledge(&mut self, at: ReplicaId, commits: Vec<(usize, Waiter)>, setting: Option<Setting>) {
+    pub fn acknowledge(
+        &mut self,
+        at: ReplicaId,
+        commits: Vec<(usize, Waiter)>,
+        setting: Option<Setting>,
+    ) {
         for (index, waiter) in commits {
             self.check_acknowledged(at, index, setting);
             self.respond(at, waiter.attempt, Outcome::Acknowledged);

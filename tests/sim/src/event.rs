@@ -108,7 +108,10 @@ pub enum Message {
 
 /// A simulation event.
 #[derive(Debug, Clone)]
-#[expect(missing_docs, reason = "the fields only identify a replica or a connection")]
+#[expect(
+    missing_docs,
+    reason = "the fields only identify a replica or a connection"
+)]
 pub enum Event {
     /// A message arrives.
     Deliver(Message),
@@ -116,7 +119,11 @@ pub enum Event {
     /// A WAL flush completes.
     Flushed { at: ReplicaId, upto: usize },
     /// A walsender reads the configuration file.
-    SenderReload { at: ReplicaId, standby: Dc, conn: u64 },
+    SenderReload {
+        at: ReplicaId,
+        standby: Dc,
+        conn: u64,
+    },
     /// The checkpointer reloads whether commits wait for standbys.
     CheckpointerReload { at: ReplicaId },
     /// A standby's startup process reloads its upstream.
@@ -132,22 +139,44 @@ pub enum Event {
     /// A clean shutdown polls for completion.
     Stopping { at: ReplicaId, since: Micros },
     /// WAL records arrive at a standby, starting at index `first`.
-    Log { at: ReplicaId, conn: u64, first: usize, records: Vec<Record> },
+    Log {
+        at: ReplicaId,
+        conn: u64,
+        first: usize,
+        records: Vec<Record>,
+    },
     /// A standby's confirmation arrives at its upstream.
-    Confirm { at: ReplicaId, standby: Dc, conn: u64, flushed: usize },
+    Confirm {
+        at: ReplicaId,
+        standby: Dc,
+        conn: u64,
+        flushed: usize,
+    },
     /// The connection's other end is gone.
     Hangup { at: ReplicaId, conn: u64 },
     /// A session executes an attempt.
-    Execute { at: ReplicaId, attempt: u64, epoch: Epoch },
+    Execute {
+        at: ReplicaId,
+        attempt: u64,
+        epoch: Epoch,
+    },
 
     /// An agent's periodic reconciliation of a replica.
     Poll { dc: Dc, unit: usize },
     /// An extra reconciliation of a replica.
     Reconcile { at: ReplicaId },
     /// An agent executes an action.
-    Act { at: ReplicaId, step: Step, record: Box<Unit> },
+    Act {
+        at: ReplicaId,
+        step: Step,
+        record: Box<Unit>,
+    },
     /// The agent's state file is on disk.
-    Persisted { at: ReplicaId, epoch: Epoch, then: Continuation },
+    Persisted {
+        at: ReplicaId,
+        epoch: Epoch,
+        then: Continuation,
+    },
     /// A background task ends.
     WorkDone { at: ReplicaId, source: Dc },
     /// An agent's regular report and renewal.
@@ -157,7 +186,11 @@ pub enum Event {
     /// An agent lists all records, in case a watch event was lost.
     Resync { dc: Dc },
     /// A guard receives a lease.
-    Arm { at: ReplicaId, epoch: Epoch, until_ms: u64 },
+    Arm {
+        at: ReplicaId,
+        epoch: Epoch,
+        until_ms: u64,
+    },
     /// A guard's timer fires.
     Deadline { at: ReplicaId },
     /// A guard's kill has taken effect on the database.
@@ -252,7 +285,13 @@ impl Queue {
     /// Adds an event.
     pub fn push(&mut self, time: Micros, owner: Proc, life: Option<u64>, event: Event) {
         self.count += 1;
-        self.heap.push(Reverse(Scheduled { time, number: self.count, owner, incarnation: life, event }));
+        self.heap.push(Reverse(Scheduled {
+            time,
+            number: self.count,
+            owner,
+            incarnation: life,
+            event,
+        }));
     }
 
     /// The next event.

@@ -70,7 +70,9 @@ impl World {
                 self.later(duration, Event::Fault(Fault::Reconnect(cut)));
             }
             Fault::Reconnect(cut) => self.net.reconnect(&cut),
-            Fault::Stall(dc, duration) => self.disk_until[dc] = self.disk_until[dc].max(self.now + duration),
+            Fault::Stall(dc, duration) => {
+                self.disk_until[dc] = self.disk_until[dc].max(self.now + duration)
+            }
             Fault::Backup => self.control.back_up(),
             Fault::Restore => {
                 self.crash(Proc::Control);
@@ -96,7 +98,9 @@ impl World {
     fn aim(&mut self, fault: Fault) -> Fault {
         let unit = self.rng.random_range(0..self.unit_count);
         let home = dc_index(&self.control.unit(unit).status.home);
-        let Some(dc) = home.filter(|_| self.rng.random_bool(0.5)) else { return fault };
+        let Some(dc) = home.filter(|_| self.rng.random_bool(0.5)) else {
+            return fault;
+        };
         let at = ReplicaId { dc, unit };
         let aimed = |proc| match proc {
             Proc::Agent(_) => Proc::Agent(dc),
@@ -112,7 +116,9 @@ impl World {
             Fault::Stall(_, duration) => Fault::Stall(dc, duration),
             Fault::Cancel(_) => Fault::Cancel(at),
             Fault::LoseSlot(_) => Fault::LoseSlot(at),
-            Fault::Cut(cut, duration) if cut.channels.len() > 1 => Fault::Cut(isolation(dc), duration),
+            Fault::Cut(cut, duration) if cut.channels.len() > 1 => {
+                Fault::Cut(isolation(dc), duration)
+            }
             other => other,
         }
     }
@@ -120,7 +126,10 @@ impl World {
     fn live_processes(&self, dc: Dc) -> Vec<Proc> {
         let mut all = vec![Proc::Agent(dc), Proc::Gateway(dc)];
         for unit in 0..self.unit_count {
-            all.extend([Proc::Guard(ReplicaId { dc, unit }), Proc::Postgres(ReplicaId { dc, unit })]);
+            all.extend([
+                Proc::Guard(ReplicaId { dc, unit }),
+                Proc::Postgres(ReplicaId { dc, unit }),
+            ]);
         }
         all.retain(|proc| self.processes.alive(*proc));
         all
@@ -134,7 +143,8 @@ impl World {
             self.checker.exempt(at, self.now + GUARD_GRACE);
         }
         for event in self.processes.thaw(proc) {
-            self.queue.push(self.now, event.owner, event.incarnation, event.event);
+            self.queue
+                .push(self.now, event.owner, event.incarnation, event.event);
         }
     }
 
@@ -208,7 +218,12 @@ impl World {
                 self.thaw(proc);
             }
         }
-        for proc in [Proc::Control, Proc::Agent(0), Proc::Agent(1), Proc::Agent(2)] {
+        for proc in [
+            Proc::Control,
+            Proc::Agent(0),
+            Proc::Agent(1),
+            Proc::Agent(2),
+        ] {
             self.later(SECOND, Event::Restart(proc));
         }
         for dc in 0..DC_COUNT {
@@ -241,6 +256,10 @@ impl World {
         }
         let duration = random_duration(&mut self.rng);
         let crash = self.rng.random_bool(0.7);
-        self.fault(if crash { Fault::Crash(Proc::Control) } else { Fault::Freeze(Proc::Control, duration) });
+        self.fault(if crash {
+            Fault::Crash(Proc::Control)
+        } else {
+            Fault::Freeze(Proc::Control, duration)
+        });
     }
 }

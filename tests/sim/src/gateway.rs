@@ -28,7 +28,10 @@ impl World {
     pub fn start_gateway(&mut self, dc: Dc) {
         self.processes.start(Proc::Gateway(dc));
         let table = self.gateways[dc].table.clone();
-        self.gateways[dc] = Gateway { table, ..Gateway::new(self.unit_count) };
+        self.gateways[dc] = Gateway {
+            table,
+            ..Gateway::new(self.unit_count)
+        };
         self.after(MS, Proc::Gateway(dc), Event::GatewayTick { dc });
     }
 
@@ -51,10 +54,17 @@ impl World {
             if route.hold {
                 let in_flight = gateway.in_flight.values().filter(|u| **u == unit).count() as u64;
                 report.in_flight.insert(unit_id(unit), in_flight);
-                report.held.insert(unit_id(unit), gateway.held[unit].len() as u64);
+                report
+                    .held
+                    .insert(unit_id(unit), gateway.held[unit].len() as u64);
             }
         }
-        self.send(Channel::GatewayControl, dc, Proc::Control, &Message::GatewayReport { dc, report });
+        self.send(
+            Channel::GatewayControl,
+            dc,
+            Proc::Control,
+            &Message::GatewayReport { dc, report },
+        );
     }
 
     pub(crate) fn gateway_table(&mut self, dc: Dc, version: Revision, routes: Vec<Route>) {
@@ -103,10 +113,19 @@ impl World {
             }
             return;
         }
-        let Some(home) = dc_index(&route.home) else { return };
+        let Some(home) = dc_index(&route.home) else {
+            return;
+        };
         gateway.in_flight.insert(attempt, unit);
-        self.after(RESPONSE_MAX, Proc::Gateway(dc), Event::UpstreamTimeout { dc, attempt });
-        let forward = Message::Forward { attempt, epoch: route.epoch };
+        self.after(
+            RESPONSE_MAX,
+            Proc::Gateway(dc),
+            Event::UpstreamTimeout { dc, attempt },
+        );
+        let forward = Message::Forward {
+            attempt,
+            epoch: route.epoch,
+        };
         if home == dc {
             self.application(dc, attempt, route.epoch);
         } else {
@@ -116,9 +135,15 @@ impl World {
 
     /// Sends over a connection: it arrives once or not at all.
     fn send_once(&mut self, from: Dc, to: Proc, message: &Message) {
-        let copies = self.net.copies(&mut self.rng, Channel::Traffic, from, crate::world::site_of(to));
+        let copies = self.net.copies(
+            &mut self.rng,
+            Channel::Traffic,
+            from,
+            crate::world::site_of(to),
+        );
         if let Some(delay) = copies[0] {
-            self.queue.push(self.now + delay, to, None, Event::Deliver(message.clone()));
+            self.queue
+                .push(self.now + delay, to, None, Event::Deliver(message.clone()));
         }
     }
 
@@ -126,7 +151,8 @@ impl World {
         let unit = self.clients.attempt(attempt).unit;
         let gateway = &mut self.gateways[dc];
         gateway.held[unit].retain(|held| *held != attempt);
-        let open = gateway.arrived.contains_key(&attempt) && !gateway.in_flight.contains_key(&attempt);
+        let open =
+            gateway.arrived.contains_key(&attempt) && !gateway.in_flight.contains_key(&attempt);
         if open {
             self.gateway_route(dc, attempt);
         }
@@ -140,7 +166,9 @@ impl World {
 
     pub(crate) fn gateway_result(&mut self, dc: Dc, attempt: u64, outcome: Outcome) {
         let gateway = &mut self.gateways[dc];
-        let Some(unit) = gateway.in_flight.remove(&attempt) else { return };
+        let Some(unit) = gateway.in_flight.remove(&attempt) else {
+            return;
+        };
         let holding = gateway.table.1.get(unit).is_some_and(|route| route.hold);
         let drained = holding && !gateway.in_flight.values().any(|u| *u == unit);
         if drained {
@@ -156,20 +184,32 @@ impl World {
     fn gateway_responds(&mut self, dc: Dc, attempt: u64, outcome: Outcome) {
         self.gateways[dc].arrived.remove(&attempt);
         let client = Proc::Client(self.clients.attempt(attempt).client);
-        self.send(Channel::Traffic, dc, client, &Message::Response { attempt, outcome });
+        self.send(
+            Channel::Traffic,
+            dc,
+            client,
+            &Message::Response { attempt, outcome },
+        );
     }
 
     // Application
 
     /// An application instance takes a request to its local database under the epoch it was routed with.
     pub(crate) fn application(&mut self, dc: Dc, attempt: u64, epoch: Epoch) {
-        let at = ReplicaId { dc, unit: self.clients.attempt(attempt).unit };
+        let at = ReplicaId {
+            dc,
+            unit: self.clients.attempt(attempt).unit,
+        };
         if !self.processes.alive(Proc::Postgres(at)) {
             self.application_responds(dc, attempt, Outcome::NotExecuted);
             return;
         }
         let duration = self.between(200, 5 * MS);
-        self.after(duration, Proc::Postgres(at), Event::Execute { at, attempt, epoch });
+        self.after(
+            duration,
+            Proc::Postgres(at),
+            Event::Execute { at, attempt, epoch },
+        );
     }
 
     /// Returns the application's response to the originating gateway.
@@ -181,7 +221,12 @@ impl World {
         let result = Message::Result { attempt, outcome };
         if gateway == dc {
             let delay = self.between(50, 500);
-            self.queue.push(self.now + delay, Proc::Gateway(dc), None, Event::Deliver(result));
+            self.queue.push(
+                self.now + delay,
+                Proc::Gateway(dc),
+                None,
+                Event::Deliver(result),
+            );
         } else {
             self.send_once(dc, Proc::Gateway(gateway), &result);
         }

@@ -41,12 +41,16 @@ impl World {
         for (replica, guard) in agent.replicas.iter_mut().zip(&agent.guards) {
             let written = std::mem::take(&mut replica.cached);
             *replica = Replica::new((replica.epoch_seen, replica.primary_epoch), written, now_ms);
-            replica.lease = guard.lease.map(|(epoch, until_ms)| HeldLease { epoch, until_ms });
+            replica.lease = guard
+                .lease
+                .map(|(epoch, until_ms)| HeldLease { epoch, until_ms });
         }
         for unit in 0..self.unit_count {
             let found = self.between(0, CACHED_MAX as Micros);
             let replica = &mut self.agents[dc].replicas[unit];
-            replica.startup_record = usize::try_from(found).ok().and_then(|n| replica.cached.get(n).cloned());
+            replica.startup_record = usize::try_from(found)
+                .ok()
+                .and_then(|n| replica.cached.get(n).cloned());
             let alive = self.processes.alive(Proc::Guard(ReplicaId { dc, unit }));
             if !alive {
                 self.agents[dc].replicas[unit].lease = None;
@@ -79,8 +83,9 @@ impl World {
     }
 
     pub(crate) fn agent_record(&mut self, dc: Dc, record: Unit) {
-        let Some(unit) =
-            dujiang_api::UnitId::new(record.metadata.name.clone()).ok().and_then(|id| unit_index(&id))
+        let Some(unit) = dujiang_api::UnitId::new(record.metadata.name.clone())
+            .ok()
+            .and_then(|id| unit_index(&id))
         else {
             return;
         };
@@ -107,7 +112,14 @@ impl World {
         self.reconcile(at);
         let pause = if self.plan.fast { POLL / 5 } else { POLL };
         let next = self.between(pause / 2, pause);
-        self.after(next, Proc::Agent(at.dc), Event::Poll { dc: at.dc, unit: at.unit });
+        self.after(
+            next,
+            Proc::Agent(at.dc),
+            Event::Poll {
+                dc: at.dc,
+                unit: at.unit,
+            },
+        );
     }
 
     /// Observes a replica and starts its next action.
@@ -146,17 +158,31 @@ impl World {
     pub(crate) fn renew(&mut self, dc: Dc) {
         self.send_report(dc);
         self.request_promises(dc);
-        let next = if self.is_leaderless(dc) { Timing::FAST.renew_ms } else { self.renew_ms(dc) } * MS;
+        let next = if self.is_leaderless(dc) {
+            Timing::FAST.renew_ms
+        } else {
+            self.renew_ms(dc)
+        } * MS;
         self.after(next, Proc::Agent(dc), Event::Renew { dc });
     }
 
     /// The shortest renewal interval of the agent's units.
     fn renew_ms(&self, dc: Dc) -> u64 {
-        Timing::of(self.agents[dc].replicas.iter().map(Replica::timing).min().unwrap_or_default()).renew_ms
+        Timing::of(
+            self.agents[dc]
+                .replicas
+                .iter()
+                .map(Replica::timing)
+                .min()
+                .unwrap_or_default(),
+        )
+        .renew_ms
     }
 
     fn is_leaderless(&self, dc: Dc) -> bool {
-        self.clock_ms(dc).saturating_sub(self.agents[dc].last_response_ms) >= 2 * self.renew_ms(dc)
+        self.clock_ms(dc)
+            .saturating_sub(self.agents[dc].last_response_ms)
+            >= 2 * self.renew_ms(dc)
     }
 
     /// Sends a report with lease renewal requests.
@@ -202,7 +228,12 @@ impl World {
             versions: BTreeMap::new(),
             preflight: None,
         };
-        self.send(Channel::AgentControl, dc, Proc::Control, &Message::Report(Box::new(report)));
+        self.send(
+            Channel::AgentControl,
+            dc,
+            Proc::Control,
+            &Message::Report(Box::new(report)),
+        );
     }
 
     pub(crate) fn agent_reply(&mut self, dc: Dc, session: u64, sequence: u64, reply: &AgentReply) {
@@ -212,13 +243,19 @@ impl World {
             return;
         }
         agent.last_response_ms = now_ms;
-        let Some(sent_ms) = agent.sent.get(&sequence).copied() else { return };
+        let Some(sent_ms) = agent.sent.get(&sequence).copied() else {
+            return;
+        };
         for (unit, lease) in &reply.leases {
             if let Some(unit) = unit_index(unit) {
-                self.extend_lease(ReplicaId { dc, unit }, HeldLease::from_grant(*lease, sent_ms));
+                self.extend_lease(
+                    ReplicaId { dc, unit },
+                    HeldLease::from_grant(*lease, sent_ms),
+                );
             }
         }
-        let behind = (0..self.unit_count).any(|unit| self.replica(ReplicaId { dc, unit }).record.is_none());
+        let behind =
+            (0..self.unit_count).any(|unit| self.replica(ReplicaId { dc, unit }).record.is_none());
         let newest = self.agents[dc]
             .replicas
             .iter()
@@ -240,10 +277,19 @@ impl World {
             self.after(MS, Proc::Agent(at.dc), Event::Reconcile { at });
         }
         let armed = self.guard(at).lease;
-        if armed.is_some_and(|(epoch, until_ms)| epoch == lease.epoch && until_ms < lease.until_ms) {
+        if armed.is_some_and(|(epoch, until_ms)| epoch == lease.epoch && until_ms < lease.until_ms)
+        {
             let (epoch, until_ms) = (lease.epoch, lease.until_ms);
             let duration = self.between(50, 2 * MS);
-            self.after(duration, Proc::Guard(at), Event::Arm { at, epoch, until_ms });
+            self.after(
+                duration,
+                Proc::Guard(at),
+                Event::Arm {
+                    at,
+                    epoch,
+                    until_ms,
+                },
+            );
         }
     }
 
@@ -251,7 +297,9 @@ impl World {
 
     pub(crate) fn armed(&mut self, at: ReplicaId, epoch: Epoch, until_ms: u64) {
         let guard = self.agents[at.dc].guard_mut(at.unit);
-        let newer = guard.lease.is_none_or(|(e, until)| (epoch, until_ms) >= (e, until));
+        let newer = guard
+            .lease
+            .is_none_or(|(e, until)| (epoch, until_ms) >= (e, until));
         if newer {
             guard.lease = Some((epoch, until_ms));
         }
@@ -259,7 +307,9 @@ impl World {
     }
 
     fn set_timer(&mut self, at: ReplicaId) {
-        let Some((_, until_ms)) = self.guard(at).lease else { return };
+        let Some((_, until_ms)) = self.guard(at).lease else {
+            return;
+        };
         let due = self.now + self.until_clock_ms(at.dc, until_ms);
         if self.guard(at).timer.is_some_and(|timer| timer <= due) {
             return;
@@ -271,11 +321,17 @@ impl World {
     pub(crate) fn deadline(&mut self, at: ReplicaId) {
         self.agents[at.dc].guard_mut(at.unit).timer = None;
         let now_ms = self.clock_ms(at.dc);
-        if self.guard(at).lease.is_none_or(|(_, until_ms)| now_ms < until_ms) {
+        if self
+            .guard(at)
+            .lease
+            .is_none_or(|(_, until_ms)| now_ms < until_ms)
+        {
             self.set_timer(at);
             return;
         }
-        self.log(Proc::Guard(at), || "the lease has expired; killing the database".to_owned());
+        self.log(Proc::Guard(at), || {
+            "the lease has expired; killing the database".to_owned()
+        });
         self.begin_kill(at);
     }
 
@@ -283,8 +339,11 @@ impl World {
     pub fn begin_kill(&mut self, at: ReplicaId) {
         let life = self.processes.incarnation(Proc::Postgres(at));
         // SIGQUIT, and SIGKILL if that is not enough.
-        let duration =
-            if self.chance(200) { self.between(50 * MS, KILL_MAX) } else { self.between(MS, 20 * MS) };
+        let duration = if self.chance(200) {
+            self.between(50 * MS, KILL_MAX)
+        } else {
+            self.between(MS, 20 * MS)
+        };
         self.after(duration, Proc::World, Event::Killed { at, life });
     }
 
@@ -315,26 +374,52 @@ impl World {
                 promises: replica.promises,
                 now_ms,
             };
-            let Some(promisers) = agent::required_promisers(&view) else { continue };
-            let Some(epoch) = replica.promise_record().map(|record| record.status.epoch) else { continue };
+            let Some(promisers) = agent::required_promisers(&view) else {
+                continue;
+            };
+            let Some(epoch) = replica.promise_record().map(|record| record.status.epoch) else {
+                continue;
+            };
             let missing: BTreeSet<Dc> = promisers.iter().filter_map(dc_index).collect();
             let number = self.fresh_id();
             let ttl_ms = PROMISE_MS;
             for &promiser in &missing {
-                let request = PromiseRequest { unit: unit_id(unit), epoch, dc: name.clone(), ttl_ms };
+                let request = PromiseRequest {
+                    unit: unit_id(unit),
+                    epoch,
+                    dc: name.clone(),
+                    ttl_ms,
+                };
                 self.send(
                     Channel::Promises,
                     dc,
                     Proc::Agent(promiser),
-                    &Message::PromiseRequest { round: number, from: dc, request },
+                    &Message::PromiseRequest {
+                        round: number,
+                        from: dc,
+                        request,
+                    },
                 );
             }
-            self.replica_mut(at).round = Some(Round { number, epoch, sent_ms: now_ms, missing });
+            self.replica_mut(at).round = Some(Round {
+                number,
+                epoch,
+                sent_ms: now_ms,
+                missing,
+            });
         }
     }
 
-    pub(crate) fn on_promise_request(&mut self, dc: Dc, round: u64, from: Dc, request: &PromiseRequest) {
-        let Some(unit) = unit_index(&request.unit) else { return };
+    pub(crate) fn on_promise_request(
+        &mut self,
+        dc: Dc,
+        round: u64,
+        from: Dc,
+        request: &PromiseRequest,
+    ) {
+        let Some(unit) = unit_index(&request.unit) else {
+            return;
+        };
         let now_ms = self.clock_ms(dc);
         let replica = self.replica_mut(ReplicaId { dc, unit });
         let known = replica.promise_record().cloned();
@@ -351,23 +436,41 @@ impl World {
             Channel::Promises,
             dc,
             Proc::Agent(from),
-            &Message::PromiseResponse { round, from: dc, unit, reply },
+            &Message::PromiseResponse {
+                round,
+                from: dc,
+                unit,
+                reply,
+            },
         );
     }
 
-    pub(crate) fn on_promise_response(&mut self, at: ReplicaId, round: u64, from: Dc, reply: &PromiseReply) {
+    pub(crate) fn on_promise_response(
+        &mut self,
+        at: ReplicaId,
+        round: u64,
+        from: Dc,
+        reply: &PromiseReply,
+    ) {
         let ttl_ms = PROMISE_MS;
         let replica = self.replica_mut(at);
-        let Some(open) = replica.round.as_mut().filter(|open| open.number == round) else { return };
+        let Some(open) = replica.round.as_mut().filter(|open| open.number == round) else {
+            return;
+        };
         if !reply.granted {
             replica.round = None;
             return;
         }
         open.missing.remove(&from);
         if open.missing.is_empty() {
-            let held = HeldLease { epoch: open.epoch, until_ms: open.sent_ms + ttl_ms };
+            let held = HeldLease {
+                epoch: open.epoch,
+                until_ms: open.sent_ms + ttl_ms,
+            };
             replica.round = None;
-            self.log(Proc::Agent(at.dc), || format!("all promises for {} were granted", unit_id(at.unit)));
+            self.log(Proc::Agent(at.dc), || {
+                format!("all promises for {} were granted", unit_id(at.unit))
+            });
             self.extend_lease(at, held);
         }
     }

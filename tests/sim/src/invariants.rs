@@ -34,7 +34,8 @@ impl World {
     /// At most one database of a unit serves clients. The lease guarantees this without the quorum.
     fn check_single_primary(&mut self, unit: usize) {
         let open = |dc: &Dc| {
-            self.db(ReplicaId { dc: *dc, unit }).is_primary() && self.db(ReplicaId { dc: *dc, unit }).open
+            self.db(ReplicaId { dc: *dc, unit }).is_primary()
+                && self.db(ReplicaId { dc: *dc, unit }).open
         };
         if (0..DC_COUNT).filter(open).count() < 2 {
             return;
@@ -53,16 +54,25 @@ impl World {
     /// True if a database accepts clients while its guard is running.
     fn accepts_clients(&self, at: ReplicaId) -> bool {
         let db = self.db(at);
-        let excused = self.checker.excused.get(&at).is_some_and(|until| self.now < *until);
+        let excused = self
+            .checker
+            .excused
+            .get(&at)
+            .is_some_and(|until| self.now < *until);
         let runs = self.processes.runs(Proc::Postgres(at)) && self.processes.runs(Proc::Guard(at));
         db.is_primary() && db.open && runs && !excused
     }
 
     /// An election ends only when no database accepts clients.
     fn check_election_end(&mut self, unit: usize) {
-        if let Some(dc) = (0..DC_COUNT).find(|dc| self.accepts_clients(ReplicaId { dc: *dc, unit })) {
+        if let Some(dc) = (0..DC_COUNT).find(|dc| self.accepts_clients(ReplicaId { dc: *dc, unit }))
+        {
             self.violate("an election waits for the lease", || {
-                format!("{}: a winner was elected while {} still serves", unit_id(unit), dc_id(dc))
+                format!(
+                    "{}: a winner was elected while {} still serves",
+                    unit_id(unit),
+                    dc_id(dc)
+                )
             });
         }
     }
@@ -72,12 +82,18 @@ impl World {
         if self.control.unit(unit).spec.durability != Durability::Synchronous {
             return;
         }
-        let Some((index, id)) = self.checker.units[unit].frontier else { return };
-        let holders =
-            (0..DC_COUNT).filter(|dc| self.db(ReplicaId { dc: *dc, unit }).holds(index, id)).count();
+        let Some((index, id)) = self.checker.units[unit].frontier else {
+            return;
+        };
+        let holders = (0..DC_COUNT)
+            .filter(|dc| self.db(ReplicaId { dc: *dc, unit }).holds(index, id))
+            .count();
         if holders < 2 {
             self.violate("no acknowledged commit depends on one data center", || {
-                format!("{}: record {index} (id {id}) is acknowledged and on {holders} disks", unit_id(unit))
+                format!(
+                    "{}: record {index} (id {id}) is acknowledged and on {holders} disks",
+                    unit_id(unit)
+                )
             });
         }
     }
@@ -110,7 +126,9 @@ impl World {
 
     /// For every subset of replicas, those proven complete hold every acknowledged commit.
     fn check_elections(&mut self, unit: usize) {
-        let Some((index, id)) = self.checker.units[unit].frontier else { return };
+        let Some((index, id)) = self.checker.units[unit].frontier else {
+            return;
+        };
         let status = &self.control.unit(unit).status;
         // A restored record elects no replica until all have reported.
         if status.epoch == dujiang_unit::controller::UNKNOWN_EPOCH {
@@ -125,13 +143,25 @@ impl World {
             }
         }
         for subset in 1_u32..1 << all.len() {
-            let chosen = all.iter().enumerate().filter(|(i, _)| subset & (1 << i) != 0).map(|(_, d)| d);
-            let seen: BTreeMap<_, _> = chosen.map(|(dc, detached, _)| (dc_id(*dc), *detached)).collect();
-            let Ok(complete) = complete(&claims, &seen) else { continue };
-            let lacking = all.iter().find(|(dc, _, holds)| complete.contains(&dc_id(*dc)) && !holds);
+            let chosen = all
+                .iter()
+                .enumerate()
+                .filter(|(i, _)| subset & (1 << i) != 0)
+                .map(|(_, d)| d);
+            let seen: BTreeMap<_, _> = chosen
+                .map(|(dc, detached, _)| (dc_id(*dc), *detached))
+                .collect();
+            let Ok(complete) = complete(&claims, &seen) else {
+                continue;
+            };
+            let lacking = all
+                .iter()
+                .find(|(dc, _, holds)| complete.contains(&dc_id(*dc)) && !holds);
             if let Some((dc, detached, _)) = lacking {
-                let voters: Vec<String> =
-                    seen.iter().map(|(dc, d)| format!("{dc} at {}", d.position)).collect();
+                let voters: Vec<String> = seen
+                    .iter()
+                    .map(|(dc, d)| format!("{dc} at {}", d.position))
+                    .collect();
                 let claims: Vec<String> = claims.iter().map(crate::control::show_claim).collect();
                 self.violate("what claims prove is complete", || {
                     format!(
@@ -152,8 +182,14 @@ impl World {
     pub(crate) fn election_position(&self, at: ReplicaId) -> Option<Detached> {
         let db = self.db(at);
         let has_data = db.content == Content::Present && db.flushed > 0;
-        let position = Position { timeline: db.timeline(), flushed: Lsn(db.end_of(db.flushed)) };
-        has_data.then(|| Detached { position, primary_epoch: self.replica(at).primary_epoch })
+        let position = Position {
+            timeline: db.timeline(),
+            flushed: Lsn(db.end_of(db.flushed)),
+        };
+        has_data.then(|| Detached {
+            position,
+            primary_epoch: self.replica(at).primary_epoch,
+        })
     }
 
     /// Checks an acknowledgement: one primary per epoch, no earlier commit missing, and a recorded claim
@@ -206,7 +242,9 @@ impl World {
         (0..DC_COUNT).any(|dc| {
             let db = self.db(ReplicaId { dc, unit });
             let led_later = db.fence > fence || status.epoch.0 > fence && dc_id(dc) == status.home;
-            led_later && db.holds(index, id) && frontier.is_none_or(|(index, id)| db.holds(index, id))
+            led_later
+                && db.holds(index, id)
+                && frontier.is_none_or(|(index, id)| db.holds(index, id))
         })
     }
 
@@ -215,9 +253,12 @@ impl World {
         let waited = setting.unwrap_or_default();
         let implied = |claimed: Setting| {
             claimed.required_acks == 0
-                || waited.required_acks >= claimed.required_acks && waited.members & !claimed.members == 0
+                || waited.required_acks >= claimed.required_acks
+                    && waited.members & !claimed.members == 0
         };
-        let own = claims.iter().filter(|claim| claim.epoch.0 == fence && claim.primary == dc_id(at.dc));
+        let own = claims
+            .iter()
+            .filter(|claim| claim.epoch.0 == fence && claim.primary == dc_id(at.dc));
         if !own.map(|claim| setting_of(&claim.set)).any(implied) {
             let waited: Vec<String> = waited.list().map(|dc| dc_id(dc).to_string()).collect();
             let claims: Vec<String> = claims.iter().map(crate::control::show_claim).collect();
@@ -230,17 +271,22 @@ impl World {
             });
         }
         let is_regional = self.control.unit(at.unit).spec.failure_domain == FailureDomain::Region;
-        let shares_domain = |dc: &Dc| *dc == at.dc || is_regional && region_id(*dc) == region_id(at.dc);
+        let shares_domain =
+            |dc: &Dc| *dc == at.dc || is_regional && region_id(*dc) == region_id(at.dc);
         if let Some(dc) = waited.list().find(shares_domain) {
-            self.violate("a standby in the primary's failure domain never acknowledges", || {
-                format!("{at} accepts an acknowledgement from {}", dc_id(dc))
-            });
+            self.violate(
+                "a standby in the primary's failure domain never acknowledges",
+                || format!("{at} accepts an acknowledgement from {}", dc_id(dc)),
+            );
         }
     }
 
     /// A database has been promoted under an epoch.
     pub fn check_promotion(&mut self, at: ReplicaId, epoch: Epoch) {
-        let count = self.checker.units[at.unit].promotions.entry(epoch.0).or_default();
+        let count = self.checker.units[at.unit]
+            .promotions
+            .entry(epoch.0)
+            .or_default();
         *count += 1;
         if *count > 1 {
             self.violate("an epoch's primary runs once", || {
@@ -250,7 +296,9 @@ impl World {
         // A paused machine may finish an obsolete promotion; the database stays closed and its guard stops
         // it.
         let past = epoch < self.control.unit(at.unit).status.epoch;
-        let Some((index, id)) = self.checker.units[at.unit].frontier.filter(|_| !past) else { return };
+        let Some((index, id)) = self.checker.units[at.unit].frontier.filter(|_| !past) else {
+            return;
+        };
         if !self.db(at).holds(index, id) {
             self.violate("no acknowledged commit is lost", || {
                 format!("{at} is promoted under epoch {epoch} without acknowledged record {index}")
@@ -260,8 +308,11 @@ impl World {
 
     /// A replica's report has reached the control plane.
     pub fn check_report(&mut self, at: ReplicaId, report: &ReplicaReport) {
-        if let (ReplicaState::Detached { epoch }, Some(position)) = (&report.state, report.position) {
-            self.checker.units[at.unit].final_positions.insert(at.dc, (*epoch, position));
+        if let (ReplicaState::Detached { epoch }, Some(position)) = (&report.state, report.position)
+        {
+            self.checker.units[at.unit]
+                .final_positions
+                .insert(at.dc, (*epoch, position));
             self.checker.units[at.unit].touched = true;
         } else {
             self.checker.units[at.unit].final_positions.remove(&at.dc);
@@ -275,7 +326,8 @@ impl World {
         let status = &self.control.unit(unit).status;
         let (epoch, home) = (status.epoch, status.home.clone());
         let future = status.claims.iter().any(|claim| claim.epoch > epoch);
-        let won = before.phase == Phase::Electing && matches!(status.phase, Phase::Promoting { .. });
+        let won =
+            before.phase == Phase::Electing && matches!(status.phase, Phase::Promoting { .. });
         if won {
             self.check_election_end(unit);
         }
@@ -283,14 +335,23 @@ impl World {
             || (home != before.home && epoch == before.epoch && before.phase != Phase::Electing)
         {
             self.violate("epochs only rise", || {
-                format!("{}: {} at {} became {epoch} at {home}", unit_id(unit), before.epoch, before.home)
+                format!(
+                    "{}: {} at {} became {epoch} at {home}",
+                    unit_id(unit),
+                    before.epoch,
+                    before.home
+                )
             });
         }
         if self.options.scenario == crate::Scenario::Busy && epoch > before.epoch {
-            self.violate(crate::liveness::STALL_RULE, || format!("{} has epoch {epoch}", unit_id(unit)));
+            self.violate(crate::liveness::STALL_RULE, || {
+                format!("{} has epoch {epoch}", unit_id(unit))
+            });
         }
         if future {
-            self.violate("epochs only rise", || format!("{}: a claim has a future epoch", unit_id(unit)));
+            self.violate("epochs only rise", || {
+                format!("{}: a claim has a future epoch", unit_id(unit))
+            });
         }
     }
 
@@ -320,7 +381,10 @@ impl World {
             return Ok(());
         }
         if self.clients.served_since_heal[unit] < SERVED_MIN {
-            return Err(format!("no client is served; {}: {}", status.phase, status.reason));
+            return Err(format!(
+                "no client is served; {}: {}",
+                status.phase, status.reason
+            ));
         }
         if status.phase != Phase::Serving {
             return Err(format!("it is {}: {}", status.phase, status.reason));
@@ -333,8 +397,12 @@ impl World {
             }
             let shares_region = record.spec.failure_domain == FailureDomain::Region
                 && status.placement[&status.home].region == region_id(dc);
-            if record.spec.durability == Durability::Synchronous && !shares_region && !set.names(dc) {
-                return Err(format!("the replica in {} is not in the sync set", dc_id(dc)));
+            if record.spec.durability == Durability::Synchronous && !shares_region && !set.names(dc)
+            {
+                return Err(format!(
+                    "the replica in {} is not in the sync set",
+                    dc_id(dc)
+                ));
             }
         }
         Ok(())
@@ -344,8 +412,9 @@ impl World {
     pub fn check_end(&mut self) {
         for unit in 0..self.unit_count {
             if let Err(missing) = self.check_healthy(unit) {
-                let notes: Vec<String> =
-                    (0..DC_COUNT).map(|dc| self.describe(ReplicaId { dc, unit })).collect();
+                let notes: Vec<String> = (0..DC_COUNT)
+                    .map(|dc| self.describe(ReplicaId { dc, unit }))
+                    .collect();
                 self.violate("a unit that can make progress does so", || {
                     format!("{}: {missing}. {}", unit_id(unit), notes.join("; "))
                 });
@@ -356,17 +425,30 @@ impl World {
     }
 
     pub(crate) fn describe(&self, at: ReplicaId) -> String {
-        let note = self.replica(at).report.as_ref().map_or("", |report| report.note.as_str());
+        let note = self
+            .replica(at)
+            .report
+            .as_ref()
+            .map_or("", |report| report.note.as_str());
         let db = self.db(at);
-        format!("{}: {:?}, {:?}, {note}", dc_id(at.dc), db.content, db.process)
+        format!(
+            "{}: {:?}, {:?}, {note}",
+            dc_id(at.dc),
+            db.content,
+            db.process
+        )
     }
 
     /// Checks that the home holds each acknowledged key exactly once.
     fn audit(&mut self, unit: usize) {
-        let home = (0..DC_COUNT).find(|dc| dc_id(*dc) == self.control.unit(unit).status.home).unwrap_or(0);
+        let home = (0..DC_COUNT)
+            .find(|dc| dc_id(*dc) == self.control.unit(unit).status.home)
+            .unwrap_or(0);
         let db = self.db(ReplicaId { dc: home, unit });
-        let writes =
-            db.log[..db.flushed].iter().filter(|r| matches!(r.kind, RecordKind::Write { .. })).count();
+        let writes = db.log[..db.flushed]
+            .iter()
+            .filter(|r| matches!(r.kind, RecordKind::Write { .. }))
+            .count();
         let keys = db.keys_on_disk();
         let missing = self.checker.units[unit].keys.difference(&keys).count();
         let doubled = writes - keys.len();

@@ -28,7 +28,9 @@ use dujiang_unit::election::complete;
 use crate::network::Channel;
 use crate::postgres::Process;
 use crate::state::liveness::{Availability, Situation};
-use crate::topology::{CONTROL_SITE, DC_COUNT, Dc, Proc, ReplicaId, dc_id, dc_index, region_id, unit_id};
+use crate::topology::{
+    CONTROL_SITE, DC_COUNT, Dc, Proc, ReplicaId, dc_id, dc_index, region_id, unit_id,
+};
 use crate::trace::{Micros, SECOND};
 use crate::world::World;
 
@@ -43,7 +45,11 @@ impl World {
         if self.options.liveness_at_end_only {
             return;
         }
-        let situation = if self.serves(unit) { None } else { self.can_progress(unit) };
+        let situation = if self.serves(unit) {
+            None
+        } else {
+            self.can_progress(unit)
+        };
         let Some(situation) = situation else {
             self.checker.liveness.restart(unit);
             return;
@@ -66,11 +72,25 @@ impl World {
 
     fn violate_progress(&mut self, unit: usize, since: Micros) {
         let status = &self.control.unit(unit).status;
-        let (phase, home, reason) = (status.phase.clone(), status.home.clone(), status.reason.clone());
-        let claims: Vec<String> = status.claims.iter().map(crate::control::show_claim).collect();
+        let (phase, home, reason) = (
+            status.phase.clone(),
+            status.home.clone(),
+            status.reason.clone(),
+        );
+        let claims: Vec<String> = status
+            .claims
+            .iter()
+            .map(crate::control::show_claim)
+            .collect();
         let availability = self.availability(unit);
         let notes: Vec<String> = (0..DC_COUNT)
-            .map(|dc| format!("{} ({:?})", self.describe(ReplicaId { dc, unit }), availability[dc]))
+            .map(|dc| {
+                format!(
+                    "{} ({:?})",
+                    self.describe(ReplicaId { dc, unit }),
+                    availability[dc]
+                )
+            })
             .collect();
         let seconds = (self.now - since) / SECOND;
         self.violate(RULE, || {
@@ -98,7 +118,11 @@ impl World {
         let confirms = |standby: &Dc| {
             let peer = ReplicaId { dc: *standby, unit };
             let sender = &db.senders[standby];
-            let connected = self.db(peer).receiver.as_ref().is_some_and(|r| r.conn == sender.conn);
+            let connected = self
+                .db(peer)
+                .receiver
+                .as_ref()
+                .is_some_and(|r| r.conn == sender.conn);
             connected
                 && sender.setting.names(*standby)
                 && self.processes.runs(Proc::Postgres(peer))
@@ -106,7 +130,11 @@ impl World {
                 && self.linked(Channel::Replication, dc, *standby)
         };
         let need = usize::from(db.file_setting.required_acks);
-        if need == 0 { !db.waits } else { db.senders.keys().filter(|dc| confirms(dc)).count() >= need }
+        if need == 0 {
+            !db.waits
+        } else {
+            db.senders.keys().filter(|dc| confirms(dc)).count() >= need
+        }
     }
 
     /// The situation of a unit that can make progress; `None` if it may not be able to.
@@ -115,15 +143,26 @@ impl World {
             return None;
         }
         let availability = self.availability(unit);
-        let healthy: Vec<Dc> =
-            (0..DC_COUNT).filter(|dc| matches!(availability[*dc], Availability::Healthy(_))).collect();
-        let linked = |dc: &Dc| healthy.iter().all(|other| self.linked(Channel::Replication, *dc, *other));
-        if healthy.len() < 2 || availability.contains(&Availability::Degraded) || !healthy.iter().all(linked)
+        let healthy: Vec<Dc> = (0..DC_COUNT)
+            .filter(|dc| matches!(availability[*dc], Availability::Healthy(_)))
+            .collect();
+        let linked = |dc: &Dc| {
+            healthy
+                .iter()
+                .all(|other| self.linked(Channel::Replication, *dc, *other))
+        };
+        if healthy.len() < 2
+            || availability.contains(&Availability::Degraded)
+            || !healthy.iter().all(linked)
         {
             return None;
         }
         let is_regional = self.control.unit(unit).spec.failure_domain == FailureDomain::Region;
-        if is_regional && healthy.iter().all(|dc| region_id(*dc) == region_id(healthy[0])) {
+        if is_regional
+            && healthy
+                .iter()
+                .all(|dc| region_id(*dc) == region_id(healthy[0]))
+        {
             return None;
         }
         let status = &self.control.unit(unit).status;
@@ -131,16 +170,25 @@ impl World {
         if status.phase == Phase::Initializing && homeless || !self.proves(unit, &healthy) {
             return None;
         }
-        Some(Situation { control_incarnation: self.processes.incarnation(Proc::Control), availability })
+        Some(Situation {
+            control_incarnation: self.processes.incarnation(Proc::Control),
+            availability,
+        })
     }
 
     /// True if the data in these data centers proves every claim, and one of them holds all that is claimed.
     pub(crate) fn proves(&self, unit: usize, healthy: &[Dc]) -> bool {
         let seen: BTreeMap<_, _> = healthy
             .iter()
-            .filter_map(|dc| Some((dc_id(*dc), self.election_position(ReplicaId { dc: *dc, unit })?)))
+            .filter_map(|dc| {
+                Some((
+                    dc_id(*dc),
+                    self.election_position(ReplicaId { dc: *dc, unit })?,
+                ))
+            })
             .collect();
-        complete(&self.control.unit(unit).status.claims, &seen).is_ok_and(|complete| !complete.is_empty())
+        complete(&self.control.unit(unit).status.claims, &seen)
+            .is_ok_and(|complete| !complete.is_empty())
     }
 
     fn availability(&self, unit: usize) -> [Availability; DC_COUNT] {

@@ -46,18 +46,31 @@ impl Args {
     /// The first seed and the count, which defaults to 1 with `--seed` or `--trace`.
     fn seeds(&self) -> (u64, u64) {
         let single = self.seed.is_some() || self.trace;
-        (self.seed.unwrap_or(1), self.seeds.unwrap_or(if single { 1 } else { SEEDS }))
+        (
+            self.seed.unwrap_or(1),
+            self.seeds.unwrap_or(if single { 1 } else { SEEDS }),
+        )
     }
 }
 
 fn main() -> ExitCode {
     let args = Args::parse();
     let (first, count) = args.seeds();
-    let seeds = if count == 1 { format!("seed {first}") } else { format!("{count} seeds from {first}") };
-    let scenarios = args.scenario.map_or(Scenario::ALL.to_vec(), |one| vec![one]);
+    let seeds = if count == 1 {
+        format!("seed {first}")
+    } else {
+        format!("{count} seeds from {first}")
+    };
+    let scenarios = args
+        .scenario
+        .map_or(Scenario::ALL.to_vec(), |one| vec![one]);
     let mut out = std::io::stdout().lock();
     for scenario in scenarios {
-        let options = Options { trace: args.trace, injected_bug: args.inject_bug, ..Options::new(scenario) };
+        let options = Options {
+            trace: args.trace,
+            injected_bug: args.inject_bug,
+            ..Options::new(scenario)
+        };
         let (writes, epochs, waited_us) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
         let failed = run_many(first, count, &options, |outcome| {
             writes.fetch_add(outcome.acknowledged as u64, Ordering::Relaxed);
@@ -90,10 +103,24 @@ fn print(out: &mut impl std::io::Write, lines: &[String]) {
 }
 
 /// Runs the failing seed once more, this time with a trace, and prints its end.
-fn print_failure(out: &mut impl std::io::Write, scenario: Scenario, options: &Options, outcome: &Outcome) {
+fn print_failure(
+    out: &mut impl std::io::Write,
+    scenario: Scenario,
+    options: &Options,
+    outcome: &Outcome,
+) {
     if !options.trace {
-        let again = run(outcome.seed, &Options { trace: true, ..options.clone() });
-        print(out, &again.trace[again.trace.len().saturating_sub(TRACE_TAIL_LINES)..]);
+        let again = run(
+            outcome.seed,
+            &Options {
+                trace: true,
+                ..options.clone()
+            },
+        );
+        print(
+            out,
+            &again.trace[again.trace.len().saturating_sub(TRACE_TAIL_LINES)..],
+        );
     }
     if let Some(violation) = &outcome.violation {
         let name = format!("{scenario:?}").to_lowercase();

@@ -23,8 +23,13 @@ pub enum Channel {
 
 impl Channel {
     /// Every channel.
-    pub const ALL: [Self; 5] =
-        [Self::AgentControl, Self::Promises, Self::GatewayControl, Self::Traffic, Self::Replication];
+    pub const ALL: [Self; 5] = [
+        Self::AgentControl,
+        Self::Promises,
+        Self::GatewayControl,
+        Self::Traffic,
+        Self::Replication,
+    ];
 }
 
 /// Directed links that are cut together.
@@ -147,14 +152,20 @@ mod tests {
     fn cuts_one_direction_and_channel() {
         let mut rng = ChaCha8Rng::seed_from_u64(1);
         let mut net = Network::new(&mut rng);
-        let cut = Cut { channels: vec![Channel::Replication], links: vec![(0, 1)] };
+        let cut = Cut {
+            channels: vec![Channel::Replication],
+            links: vec![(0, 1)],
+        };
         net.cut(&cut);
         net.cut(&cut);
         assert!(!net.passes(Channel::Replication, 0, 1));
         assert!(net.passes(Channel::Replication, 1, 0));
         assert!(net.passes(Channel::Promises, 0, 1));
         net.reconnect(&cut);
-        assert!(!net.passes(Channel::Replication, 0, 1), "another cut is still in force");
+        assert!(
+            !net.passes(Channel::Replication, 0, 1),
+            "another cut is still in force"
+        );
         net.reconnect(&cut);
         assert!(net.passes(Channel::Replication, 0, 1));
     }
@@ -166,7 +177,12 @@ mod tests {
         net.loss = 0.5;
         net.duplication = 0.5;
         let arrivals: Vec<usize> = (0..200)
-            .map(|_| net.copies(&mut rng, Channel::Promises, 0, 1).iter().flatten().count())
+            .map(|_| {
+                net.copies(&mut rng, Channel::Promises, 0, 1)
+                    .iter()
+                    .flatten()
+                    .count()
+            })
             .collect();
         for copies in 0..=2 {
             assert!(arrivals.contains(&copies), "{copies} copies never arrived");

@@ -48,7 +48,10 @@ impl Scenario {
 
     /// True if processes and machines fail.
     pub fn crashes(self) -> bool {
-        matches!(self, Self::Crashes | Self::Everything | Self::Restored | Self::Regions)
+        matches!(
+            self,
+            Self::Crashes | Self::Everything | Self::Restored | Self::Regions
+        )
     }
 
     /// True if the network fails.
@@ -141,7 +144,10 @@ impl Options {
     /// Injects a bug.
     #[must_use]
     pub fn with(self, bug: InjectedBug) -> Self {
-        Self { injected_bug: Some(bug), ..self }
+        Self {
+            injected_bug: Some(bug),
+            ..self
+        }
     }
 
     /// True if that bug is injected.
@@ -152,9 +158,20 @@ impl Options {
     /// The run's timeouts under a profile.
     pub fn timing(&self, profile: TimingProfile) -> Timing {
         let timing = Timing::of(profile);
-        let margin_ms = if self.has_bug(InjectedBug::SkipMargin) { 0 } else { timing.margin_ms };
-        let probe_ms_max =
-            if self.has_bug(InjectedBug::ImpatientProbe) { timing.fresh_ms } else { timing.probe_ms_max };
-        Timing { margin_ms, probe_ms_max, ..timing }
+        let margin_ms = if self.has_bug(InjectedBug::SkipMargin) {
+            0
+        } else {
+            timing.margin_ms
+        };
+        let probe_ms_max = if self.has_bug(InjectedBug::ImpatientProbe) {
+            timing.fresh_ms
+        } else {
+            timing.probe_ms_max
+        };
+        Timing {
+            margin_ms,
+            probe_ms_max,
+            ..timing
+        }
     }
 }

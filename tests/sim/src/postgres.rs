@@ -89,7 +89,10 @@ pub struct Setting {
 impl Setting {
     /// The setting that names these members.
     pub fn new(members: impl IntoIterator<Item = Dc>, need: u8) -> Self {
-        Self { members: members.into_iter().fold(0, |bits, dc| bits | 1 << dc), required_acks: need }
+        Self {
+            members: members.into_iter().fold(0, |bits, dc| bits | 1 << dc),
+            required_acks: need,
+        }
     }
 
     /// True if the data center is named.
@@ -236,7 +239,9 @@ impl Postgres {
 
     /// Timeline of the last record on disk.
     pub fn timeline(&self) -> u32 {
-        self.flushed.checked_sub(1).map_or(0, |last| self.log[last].timeline)
+        self.flushed
+            .checked_sub(1)
+            .map_or(0, |last| self.log[last].timeline)
     }
 
     /// End of the first `count` records.
@@ -247,7 +252,12 @@ impl Postgres {
     /// Appends a record of `size` bytes on the timeline. Returns its index.
     pub fn append(&mut self, id: u64, timeline: u32, size: u64, kind: RecordKind) -> usize {
         let end = self.log.last().map_or(0, |last| last.end) + size;
-        self.log.push(Record { id, timeline, end, kind });
+        self.log.push(Record {
+            id,
+            timeline,
+            end,
+            kind,
+        });
         self.apply(self.log.len() - 1);
         self.log.len() - 1
     }
@@ -299,18 +309,26 @@ impl Postgres {
     /// True if every process has read the file's setting.
     pub fn setting_seen_by_all(&self) -> bool {
         self.waits == (self.file_setting.required_acks > 0)
-            && self.senders.values().all(|sender| sender.setting == self.file_setting)
+            && self
+                .senders
+                .values()
+                .all(|sender| sender.setting == self.file_setting)
     }
 
     /// How many of the setting's members have flushed `count` records.
     pub fn flushed_by(&self, setting: Setting, count: usize) -> usize {
-        self.senders.iter().filter(|(dc, s)| setting.names(**dc) && s.flushed >= count).count()
+        self.senders
+            .iter()
+            .filter(|(dc, s)| setting.names(**dc) && s.flushed >= count)
+            .count()
     }
 
     /// Handles a standby's flush feedback, using its walsender's setting. Returns the released commits with
     /// their record indexes.
     pub fn acknowledged_by(&mut self, dc: Dc, count: usize, now: Micros) -> Vec<(usize, Waiter)> {
-        let Some(sender) = self.senders.get_mut(&dc) else { return Vec::new() };
+        let Some(sender) = self.senders.get_mut(&dc) else {
+            return Vec::new();
+        };
         sender.last_contact = now;
         sender.flushed = sender.flushed.max(count);
         let setting = sender.setting;
@@ -323,7 +341,9 @@ impl Postgres {
         let members = self.senders.iter().filter(|(dc, _)| setting.names(**dc));
         let mut flushed: Vec<usize> = members.map(|(_, sender)| sender.flushed).collect();
         flushed.sort_unstable_by(|a, b| b.cmp(a));
-        let Some(synced) = flushed.get(usize::from(setting.required_acks) - 1) else { return Vec::new() };
+        let Some(synced) = flushed.get(usize::from(setting.required_acks) - 1) else {
+            return Vec::new();
+        };
         self.released = self.released.max((*synced).min(self.flushed));
         self.release(self.released)
     }
@@ -331,7 +351,9 @@ impl Postgres {
     /// Takes the waiters whose records are among the first `count`.
     pub fn release(&mut self, count: usize) -> Vec<(usize, Waiter)> {
         let rest = self.waiting.split_off(&count);
-        std::mem::replace(&mut self.waiting, rest).into_iter().collect()
+        std::mem::replace(&mut self.waiting, rest)
+            .into_iter()
+            .collect()
     }
 
     /// True if the record, and hence all its predecessors, is on disk at `index`.
@@ -343,7 +365,11 @@ impl Postgres {
 
     /// Where this log leaves a timeline: the end of its last record on it. `None` if it was never on it.
     fn leaves(&self, timeline: u32) -> Option<u64> {
-        self.log[..self.flushed].iter().rev().find(|r| r.timeline == timeline).map(|r| r.end)
+        self.log[..self.flushed]
+            .iter()
+            .rev()
+            .find(|r| r.timeline == timeline)
+            .map(|r| r.end)
     }
 
     /// Whether `standby` can stream from this server, as PostgreSQL judges it: by timelines and positions, never
@@ -355,7 +381,9 @@ impl Postgres {
         }
         match self.leaves(timeline) {
             None => Err(Mismatch::Diverged),
-            Some(_) if timeline == self.timeline() && end > self.end_of(self.flushed) => Err(Mismatch::Ahead),
+            Some(_) if timeline == self.timeline() && end > self.end_of(self.flushed) => {
+                Err(Mismatch::Ahead)
+            }
             Some(left) if end > left => Err(Mismatch::Diverged),
             Some(_) if standby.flushed < self.removed => Err(Mismatch::Removed),
             Some(_) => Ok(()),
@@ -365,7 +393,9 @@ impl Postgres {
     /// Records both logs have in common on disk.
     pub fn common(&self, other: &Self) -> usize {
         let ours = self.log[..self.flushed].iter();
-        ours.zip(&other.log[..other.flushed]).take_while(|(a, b)| a.id == b.id).count()
+        ours.zip(&other.log[..other.flushed])
+            .take_while(|(a, b)| a.id == b.id)
+            .count()
     }
 
     /// The directory becomes a copy of what `source` has on disk now.
@@ -381,10 +411,12 @@ impl Postgres {
 
     /// Keys of all client writes on disk.
     pub fn keys_on_disk(&self) -> BTreeSet<u64> {
-        let writes = self.log[..self.flushed].iter().filter_map(|record| match record.kind {
-            RecordKind::Write { key } => Some(key),
-            _ => None,
-        });
+        let writes = self.log[..self.flushed]
+            .iter()
+            .filter_map(|record| match record.kind {
+                RecordKind::Write { key } => Some(key),
+                _ => None,
+            });
         writes.collect()
     }
 }
@@ -405,7 +437,16 @@ mod tests {
     }
 
     fn connect(pg: &mut Postgres, dc: Dc, setting: Setting) {
-        pg.senders.insert(dc, Sender { conn: dc as u64, sent: 0, flushed: 0, setting, last_contact: 0 });
+        pg.senders.insert(
+            dc,
+            Sender {
+                conn: dc as u64,
+                sent: 0,
+                flushed: 0,
+                setting,
+                last_contact: 0,
+            },
+        );
     }
 
     fn copy(pg: &Postgres) -> Postgres {
@@ -421,8 +462,14 @@ mod tests {
         connect(&mut pg, 1, setting);
         connect(&mut pg, 2, setting);
         pg.waiting.insert(2, Waiter { attempt: 7 });
-        assert!(pg.acknowledged_by(1, 2, 0).is_empty(), "flushed only what was before");
-        assert_eq!(pg.acknowledged_by(2, 3, 0), vec![(2, Waiter { attempt: 7 })]);
+        assert!(
+            pg.acknowledged_by(1, 2, 0).is_empty(),
+            "flushed only what was before"
+        );
+        assert_eq!(
+            pg.acknowledged_by(2, 3, 0),
+            vec![(2, Waiter { attempt: 7 })]
+        );
     }
 
     #[test]
@@ -473,7 +520,11 @@ mod tests {
         new.append(100, 2, 10, RecordKind::Promoted);
         new.flushed = 4;
         assert_eq!(new.accepts(&behind), Ok(()));
-        assert_eq!(new.accepts(&old), Err(Mismatch::Diverged), "longer on the older timeline");
+        assert_eq!(
+            new.accepts(&old),
+            Err(Mismatch::Diverged),
+            "longer on the older timeline"
+        );
         assert_eq!(old.accepts(&new), Err(Mismatch::Ahead));
         assert_eq!(new.common(&old), 3);
         new.removed = 4;
@@ -489,7 +540,11 @@ mod tests {
         b.append(201, 2, 10, RecordKind::Probe);
         a.flushed = a.log.len();
         b.flushed = b.log.len();
-        assert_eq!(b.accepts(&a), Ok(()), "PostgreSQL would stream over a foreign log");
+        assert_eq!(
+            b.accepts(&a),
+            Ok(()),
+            "PostgreSQL would stream over a foreign log"
+        );
         assert_eq!(b.common(&a), 3);
     }
 }

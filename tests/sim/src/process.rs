@@ -58,7 +58,9 @@ impl Processes {
 
     /// True if it is frozen.
     pub fn frozen(&self, proc: Proc) -> bool {
-        self.states.get(&proc).is_some_and(|state| state.freezes > 0)
+        self.states
+            .get(&proc)
+            .is_some_and(|state| state.freezes > 0)
     }
 
     /// True if it is alive and runs.
@@ -80,12 +82,20 @@ impl Processes {
     pub fn thaw(&mut self, proc: Proc) -> Vec<Scheduled> {
         let state = self.states.entry(proc).or_default();
         state.freezes = state.freezes.saturating_sub(1);
-        if state.freezes == 0 { std::mem::take(&mut state.backlog) } else { Vec::new() }
+        if state.freezes == 0 {
+            std::mem::take(&mut state.backlog)
+        } else {
+            Vec::new()
+        }
     }
 
     /// Every process that is frozen.
     pub fn all_frozen(&self) -> Vec<Proc> {
-        self.states.iter().filter(|(_, state)| state.freezes > 0).map(|(proc, _)| *proc).collect()
+        self.states
+            .iter()
+            .filter(|(_, state)| state.freezes > 0)
+            .map(|(proc, _)| *proc)
+            .collect()
     }
 
     /// Decides whether to run, drop or defer an event.
@@ -94,7 +104,11 @@ impl Processes {
             return Dispatch::Run(event);
         }
         let state = self.states.entry(event.owner).or_default();
-        if !state.alive || event.incarnation.is_some_and(|life| life != state.incarnation) {
+        if !state.alive
+            || event
+                .incarnation
+                .is_some_and(|life| life != state.incarnation)
+        {
             return Dispatch::Dropped;
         }
         if state.freezes == 0 {

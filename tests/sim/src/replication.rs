@@ -46,7 +46,11 @@ impl World {
     pub(crate) fn flushed(&mut self, at: ReplicaId, upto: usize) {
         let stalled = self.stalled_for(at.dc);
         if stalled > 0 {
-            self.after(stalled + MS, Proc::Postgres(at), Event::Flushed { at, upto });
+            self.after(
+                stalled + MS,
+                Proc::Postgres(at),
+                Event::Flushed { at, upto },
+            );
             return;
         }
         let db = self.db_mut(at);
@@ -118,28 +122,57 @@ impl World {
     fn stream_to(&mut self, at: ReplicaId, standby: Dc) {
         let db = self.db_mut(at);
         let flushed = db.flushed;
-        let Some(sender) = db.senders.get_mut(&standby) else { return };
+        let Some(sender) = db.senders.get_mut(&standby) else {
+            return;
+        };
         if sender.sent >= flushed {
             return;
         }
         let (conn, first) = (sender.conn, sender.sent);
         sender.sent = flushed;
         let records: Vec<Record> = db.log[first..flushed].to_vec();
-        let congestion = if self.plan.slow_link[standby] { self.between(0, 300 * MS) } else { 0 };
+        let congestion = if self.plan.slow_link[standby] {
+            self.between(0, 300 * MS)
+        } else {
+            0
+        };
         let delay = self.net.delay(&mut self.rng, at.dc, standby) + congestion;
-        let to = ReplicaId { dc: standby, unit: at.unit };
-        self.after(delay, Proc::Postgres(to), Event::Log { at: to, conn, first, records });
+        let to = ReplicaId {
+            dc: standby,
+            unit: at.unit,
+        };
+        self.after(
+            delay,
+            Proc::Postgres(to),
+            Event::Log {
+                at: to,
+                conn,
+                first,
+                records,
+            },
+        );
     }
 
     pub(crate) fn confirmed(&mut self, at: ReplicaId, standby: Dc, conn: u64, flushed: usize) {
         if !self.net.passes(Channel::Replication, standby, at.dc) {
-            let again = Event::Confirm { at, standby, conn, flushed };
+            let again = Event::Confirm {
+                at,
+                standby,
+                conn,
+                flushed,
+            };
             self.after(RETRANSMIT, Proc::Postgres(at), again);
             return;
         }
         let now = self.now;
         let db = self.db_mut(at);
-        let Some(sender) = db.senders.get(&standby).filter(|sender| sender.conn == conn) else { return };
+        let Some(sender) = db
+            .senders
+            .get(&standby)
+            .filter(|sender| sender.conn == conn)
+        else {
+            return;
+        };
         let setting = sender.setting;
         let done = db.acknowledged_by(standby, flushed, now);
         self.acknowledge(at, done, Some(setting));
@@ -148,7 +181,11 @@ impl World {
     pub(crate) fn sender_reload(&mut self, at: ReplicaId, standby: Dc, conn: u64) {
         let db = self.db_mut(at);
         let setting = db.file_setting;
-        if let Some(sender) = db.senders.get_mut(&standby).filter(|sender| sender.conn == conn) {
+        if let Some(sender) = db
+            .senders
+            .get_mut(&standby)
+            .filter(|sender| sender.conn == conn)
+        {
             sender.setting = setting;
         }
     }
@@ -168,10 +205,18 @@ impl World {
     pub fn set_names(&mut self, at: ReplicaId, setting: crate::postgres::Setting) {
         let db = self.db_mut(at);
         db.file_setting = setting;
-        let senders: Vec<(Dc, u64)> = db.senders.iter().map(|(dc, sender)| (*dc, sender.conn)).collect();
+        let senders: Vec<(Dc, u64)> = db
+            .senders
+            .iter()
+            .map(|(dc, sender)| (*dc, sender.conn))
+            .collect();
         for (standby, conn) in senders {
             let lag = self.reload_lag();
-            self.after(lag, Proc::Postgres(at), Event::SenderReload { at, standby, conn });
+            self.after(
+                lag,
+                Proc::Postgres(at),
+                Event::SenderReload { at, standby, conn },
+            );
         }
         let lag = self.reload_lag();
         self.after(lag, Proc::Postgres(at), Event::CheckpointerReload { at });
@@ -181,13 +226,29 @@ impl World {
         if self.plan.fast {
             return self.between(MS / 2, 3 * MS);
         }
-        if self.chance(50) { self.between(100 * MS, 1_500 * MS) } else { self.between(MS, 60 * MS) }
+        if self.chance(50) {
+            self.between(100 * MS, 1_500 * MS)
+        } else {
+            self.between(MS, 60 * MS)
+        }
     }
 
     // Receiver
 
-    pub(crate) fn log_arrives(&mut self, at: ReplicaId, conn: u64, first: usize, records: Vec<Record>) {
-        let Some(from) = self.db(at).receiver.as_ref().filter(|r| r.conn == conn).map(|r| r.from) else {
+    pub(crate) fn log_arrives(
+        &mut self,
+        at: ReplicaId,
+        conn: u64,
+        first: usize,
+        records: Vec<Record>,
+    ) {
+        let Some(from) = self
+            .db(at)
+            .receiver
+            .as_ref()
+            .filter(|r| r.conn == conn)
+            .map(|r| r.from)
+        else {
             return;
         };
         if !self.power[from] && self.chance(500) {
@@ -197,8 +258,17 @@ impl World {
         }
         let gap = self.db(at).log.len() < first;
         if gap || !self.net.passes(Channel::Replication, from, at.dc) {
-            let again = Event::Log { at, conn, first, records };
-            self.after(if gap { 5 * MS } else { RETRANSMIT }, Proc::Postgres(at), again);
+            let again = Event::Log {
+                at,
+                conn,
+                first,
+                records,
+            };
+            self.after(
+                if gap { 5 * MS } else { RETRANSMIT },
+                Proc::Postgres(at),
+                again,
+            );
             return;
         }
         let now = self.now;
@@ -220,9 +290,17 @@ impl World {
     }
 
     fn send_confirmation(&mut self, at: ReplicaId, receiver: &Receiver, flushed: usize) {
-        let upstream = ReplicaId { dc: receiver.from, unit: at.unit };
+        let upstream = ReplicaId {
+            dc: receiver.from,
+            unit: at.unit,
+        };
         let delay = self.net.delay(&mut self.rng, at.dc, receiver.from);
-        let event = Event::Confirm { at: upstream, standby: at.dc, conn: receiver.conn, flushed };
+        let event = Event::Confirm {
+            at: upstream,
+            standby: at.dc,
+            conn: receiver.conn,
+            flushed,
+        };
         self.after(delay, Proc::Postgres(upstream), event);
     }
 
@@ -239,7 +317,10 @@ impl World {
     pub(crate) fn startup_reload(&mut self, at: ReplicaId) {
         let db = self.db_mut(at);
         db.upstream = db.file_upstream;
-        let stale = db.receiver.as_ref().is_some_and(|receiver| Some(receiver.from) != db.upstream);
+        let stale = db
+            .receiver
+            .as_ref()
+            .is_some_and(|receiver| Some(receiver.from) != db.upstream);
         if stale {
             self.stop_receiver(at);
         }
@@ -252,23 +333,44 @@ impl World {
     pub fn stop_receiver(&mut self, at: ReplicaId) {
         let stalled = self.stalled_for(at.dc);
         if stalled > 0 {
-            self.after(stalled + MS, Proc::Postgres(at), Event::StartupReload { at });
+            self.after(
+                stalled + MS,
+                Proc::Postgres(at),
+                Event::StartupReload { at },
+            );
             return;
         }
         let db = self.db_mut(at);
-        let Some(receiver) = db.receiver.take() else { return };
+        let Some(receiver) = db.receiver.take() else {
+            return;
+        };
         db.flushed = db.log.len();
-        let upstream = ReplicaId { dc: receiver.from, unit: at.unit };
+        let upstream = ReplicaId {
+            dc: receiver.from,
+            unit: at.unit,
+        };
         let delay = self.net.delay(&mut self.rng, at.dc, receiver.from);
-        self.after(delay, Proc::Postgres(upstream), Event::Hangup { at: upstream, conn: receiver.conn });
+        self.after(
+            delay,
+            Proc::Postgres(upstream),
+            Event::Hangup {
+                at: upstream,
+                conn: receiver.conn,
+            },
+        );
         self.begin_replay(at);
         self.checker.touch(at.unit);
     }
 
     /// Connects a standby to its upstream, if the network, the upstream and both histories allow.
     fn connect(&mut self, at: ReplicaId) {
-        let Some(from) = self.db(at).upstream else { return };
-        let source = ReplicaId { dc: from, unit: at.unit };
+        let Some(from) = self.db(at).upstream else {
+            return;
+        };
+        let source = ReplicaId {
+            dc: from,
+            unit: at.unit,
+        };
         let reachable = from != at.dc
             && self.net.passes(Channel::Replication, at.dc, from)
             && self.net.passes(Channel::Replication, from, at.dc)
@@ -282,7 +384,9 @@ impl World {
         let verdict = self.db(source).accepts(self.db(at));
         self.agents[at.dc].set_mismatch(at.unit, verdict.err());
         if let Err(mismatch) = verdict {
-            self.log(Proc::Postgres(at), || format!("cannot follow {source}: {mismatch:?}"));
+            self.log(Proc::Postgres(at), || {
+                format!("cannot follow {source}: {mismatch:?}")
+            });
             return;
         }
         let (common, flushed) = (self.db(source).common(self.db(at)), self.db(at).flushed);
@@ -300,18 +404,34 @@ impl World {
         // What was written and never flushed is received again.
         db.log.truncate(flushed);
         db.flushing = None;
-        db.receiver = Some(Receiver { conn, from, last_contact: now });
+        db.receiver = Some(Receiver {
+            conn,
+            from,
+            last_contact: now,
+        });
         let setting = self.db(source).file_setting;
-        let sender = Sender { conn, sent: flushed, flushed, setting, last_contact: now };
+        let sender = Sender {
+            conn,
+            sent: flushed,
+            flushed,
+            setting,
+            last_contact: now,
+        };
         self.db_mut(source).senders.insert(at.dc, sender);
-        self.log(Proc::Postgres(at), || format!("streams from {source}, starting at record {flushed}"));
+        self.log(Proc::Postgres(at), || {
+            format!("streams from {source}, starting at record {flushed}")
+        });
         self.stream_to(source, at.dc);
     }
 
     pub(crate) fn hung_up(&mut self, at: ReplicaId, conn: u64) {
         let db = self.db_mut(at);
         db.senders.retain(|_, sender| sender.conn != conn);
-        if db.receiver.as_ref().is_some_and(|receiver| receiver.conn == conn) {
+        if db
+            .receiver
+            .as_ref()
+            .is_some_and(|receiver| receiver.conn == conn)
+        {
             self.stop_receiver(at);
         }
     }
@@ -319,13 +439,25 @@ impl World {
     /// Closes all replication connections of a server.
     pub fn hang_up_all(&mut self, at: ReplicaId) {
         let db = self.db(at);
-        let mut peers: Vec<(Dc, u64)> = db.senders.iter().map(|(dc, sender)| (*dc, sender.conn)).collect();
-        peers.extend(db.receiver.as_ref().map(|receiver| (receiver.from, receiver.conn)));
+        let mut peers: Vec<(Dc, u64)> = db
+            .senders
+            .iter()
+            .map(|(dc, sender)| (*dc, sender.conn))
+            .collect();
+        peers.extend(
+            db.receiver
+                .as_ref()
+                .map(|receiver| (receiver.from, receiver.conn)),
+        );
         for (dc, conn) in peers {
             if self.net.passes(Channel::Replication, at.dc, dc) && self.power[at.dc] {
                 let delay = self.net.delay(&mut self.rng, at.dc, dc);
                 let peer = ReplicaId { dc, unit: at.unit };
-                self.after(delay, Proc::Postgres(peer), Event::Hangup { at: peer, conn });
+                self.after(
+                    delay,
+                    Proc::Postgres(peer),
+                    Event::Hangup { at: peer, conn },
+                );
             }
         }
     }
@@ -334,11 +466,16 @@ impl World {
         self.receive_keepalives(at);
         let now = self.now;
         let db = self.db_mut(at);
-        db.senders.retain(|_, sender| now.saturating_sub(sender.last_contact) <= REPLICATION_TIMEOUT);
-        let silent =
-            db.receiver.as_ref().is_some_and(|r| now.saturating_sub(r.last_contact) > REPLICATION_TIMEOUT);
+        db.senders
+            .retain(|_, sender| now.saturating_sub(sender.last_contact) <= REPLICATION_TIMEOUT);
+        let silent = db
+            .receiver
+            .as_ref()
+            .is_some_and(|r| now.saturating_sub(r.last_contact) > REPLICATION_TIMEOUT);
         if silent {
-            self.log(Proc::Postgres(at), || "the connection to its upstream timed out".to_owned());
+            self.log(Proc::Postgres(at), || {
+                "the connection to its upstream timed out".to_owned()
+            });
             self.stop_receiver(at);
         }
         if self.db(at).process == Process::Standby {
@@ -351,10 +488,19 @@ impl World {
     /// Delivers keep-alives from running, reachable peers.
     fn receive_keepalives(&mut self, at: ReplicaId) {
         let now = self.now;
-        let standbys: Vec<(Dc, u64)> = self.db(at).senders.iter().map(|(dc, s)| (*dc, s.conn)).collect();
+        let standbys: Vec<(Dc, u64)> = self
+            .db(at)
+            .senders
+            .iter()
+            .map(|(dc, s)| (*dc, s.conn))
+            .collect();
         for (dc, conn) in standbys {
             let peer = ReplicaId { dc, unit: at.unit };
-            let holds = self.db(peer).receiver.as_ref().is_some_and(|receiver| receiver.conn == conn);
+            let holds = self
+                .db(peer)
+                .receiver
+                .as_ref()
+                .is_some_and(|receiver| receiver.conn == conn);
             if holds
                 && self.is_reachable(at.dc, peer)
                 && let Some(sender) = self.db_mut(at).senders.get_mut(&dc)
@@ -362,9 +508,18 @@ impl World {
                 sender.last_contact = now;
             }
         }
-        let Some(receiver) = self.db(at).receiver.clone() else { return };
-        let peer = ReplicaId { dc: receiver.from, unit: at.unit };
-        let holds = self.db(peer).senders.get(&at.dc).is_some_and(|sender| sender.conn == receiver.conn);
+        let Some(receiver) = self.db(at).receiver.clone() else {
+            return;
+        };
+        let peer = ReplicaId {
+            dc: receiver.from,
+            unit: at.unit,
+        };
+        let holds = self
+            .db(peer)
+            .senders
+            .get(&at.dc)
+            .is_some_and(|sender| sender.conn == receiver.conn);
         if holds
             && self.is_reachable(at.dc, peer)
             && let Some(receiver) = self.db_mut(at).receiver.as_mut()
@@ -374,6 +529,7 @@ impl World {
     }
 
     fn is_reachable(&self, dc: Dc, peer: ReplicaId) -> bool {
-        self.processes.runs(Proc::Postgres(peer)) && self.net.passes(Channel::Replication, peer.dc, dc)
+        self.processes.runs(Proc::Postgres(peer))
+            && self.net.passes(Channel::Replication, peer.dc, dc)
     }
 }

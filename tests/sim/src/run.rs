@@ -35,11 +35,16 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
         seed,
         violation: world.violation,
         trace: world.trace.into_lines(),
-        acknowledged: (0..world.unit_count).map(|unit| world.checker.acknowledged(unit)).sum(),
+        acknowledged: (0..world.unit_count)
+            .map(|unit| world.checker.acknowledged(unit))
+            .sum(),
         time_us: world.now,
         longest_wait_us: world.checker.liveness.longest,
         long_absence: world.plan.absence,
-        epoch: (0..world.unit_count).map(|unit| world.control.unit(unit).status.epoch.0).max().unwrap_or(0),
+        epoch: (0..world.unit_count)
+            .map(|unit| world.control.unit(unit).status.epoch.0)
+            .max()
+            .unwrap_or(0),
     }
 }
 

@@ -43,7 +43,11 @@ pub fn unit_id(unit: usize) -> UnitId {
 
 /// The index of a unit, if its name is well-formed.
 pub fn unit_index(id: &UnitId) -> Option<usize> {
-    id.as_str().strip_prefix("unit-")?.parse::<usize>().ok()?.checked_sub(1)
+    id.as_str()
+        .strip_prefix("unit-")?
+        .parse::<usize>()
+        .ok()?
+        .checked_sub(1)
 }
 
 /// Identifies a replica.

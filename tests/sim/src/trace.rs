@@ -23,15 +23,29 @@ pub struct Trace {
 impl Trace {
     /// An empty trace.
     pub fn new(enabled: bool) -> Self {
-        Self { enabled, lines: Vec::new() }
+        Self {
+            enabled,
+            lines: Vec::new(),
+        }
     }
 
     /// Adds a line. The message is formatted only if tracing is enabled.
-    pub fn log(&mut self, at: Micros, source: impl std::fmt::Display, message: impl FnOnce() -> String) {
+    pub fn log(
+        &mut self,
+        at: Micros,
+        source: impl std::fmt::Display,
+        message: impl FnOnce() -> String,
+    ) {
         if self.enabled && self.lines.len() < LINES_MAX {
             let mut line = String::new();
             let source = source.to_string();
-            let _ = write!(line, "{:>4}.{:06} {source:<28} {}", at / SECOND, at % SECOND, message());
+            let _ = write!(
+                line,
+                "{:>4}.{:06} {source:<28} {}",
+                at / SECOND,
+                at % SECOND,
+                message()
+            );
             self.lines.push(line);
         }
     }

@@ -92,7 +92,11 @@ pub fn run(seed: u64, bug: Option<TransferBug>) -> Result<u32, String> {
     for side in 0..2 {
         world.apply(side, &world.records()[side]);
         let slots = &world.records()[side].spec.slots;
-        if world.databases[side].fence.as_ref().is_some_and(|(_, admitted)| admitted != slots) {
+        if world.databases[side]
+            .fence
+            .as_ref()
+            .is_some_and(|(_, admitted)| admitted != slots)
+        {
             return Err("the fence does not reopen".to_owned());
         }
     }
@@ -177,7 +181,8 @@ impl World {
             !admitted.is_empty()
                 && (*admitted == route.spec.slots || self.bug == Some(TransferBug::IgnoreSlots))
         });
-        if !route.status.holds() && route.status.epoch == current[side].status.epoch && is_admitted {
+        if !route.status.holds() && route.status.epoch == current[side].status.epoch && is_admitted
+        {
             database.open.push((slot, number));
         }
     }
@@ -217,12 +222,15 @@ impl World {
     /// Runs the workflow's next step.
     fn advance(&mut self) {
         let (from, to, mut records) = (self.source, 1 - self.source, self.records());
-        let Ok([source, target]) = records.get_disjoint_mut([from, to]) else { return };
+        let Ok([source, target]) = records.get_disjoint_mut([from, to]) else {
+            return;
+        };
         if !target.spec.slots.is_empty() {
             return;
         }
         let name = |unit: &Unit| UnitId::new(unit.name()).expect("a valid name");
-        let is_reckless = self.step == Step::Switch && self.bug == Some(TransferBug::IgnoreInterruption);
+        let is_reckless =
+            self.step == Step::Switch && self.bug == Some(TransferBug::IgnoreInterruption);
         if self.step == Step::Link || is_reckless {
             handover::link(&mut source.status, &name(target));
             handover::link(&mut target.status, &name(source));
@@ -248,7 +256,9 @@ impl World {
                 self.apply(from, source);
                 let database = &mut self.databases[from];
                 database.replicated_fence.clone_from(&database.fence);
-                database.open.retain(|_| self.bug == Some(TransferBug::KeepSessions));
+                database
+                    .open
+                    .retain(|_| self.bug == Some(TransferBug::KeepSessions));
                 Step::TakeOver
             }
             Step::TakeOver => {
@@ -275,16 +285,26 @@ impl World {
 
     fn check(&self) -> Result<(), String> {
         let records = &self.history[self.history.len() - 1];
-        if expand(&[&records[0].spec.slots[..], &records[1].spec.slots].concat()).len() != usize::from(SLOTS)
+        if expand(&[&records[0].spec.slots[..], &records[1].spec.slots].concat()).len()
+            != usize::from(SLOTS)
         {
             return Err("a slot has no owner".to_owned());
         }
         for (record, database) in records.iter().zip(&self.databases) {
-            if database.open.iter().any(|(slot, _)| !record.spec.owns(*slot)) {
-                return Err(format!("{} can write to a slot that it does not own", record.name()));
+            if database
+                .open
+                .iter()
+                .any(|(slot, _)| !record.spec.owns(*slot))
+            {
+                return Err(format!(
+                    "{} can write to a slot that it does not own",
+                    record.name()
+                ));
             }
             let owned = |rows: &BTreeSet<(Slot, u32)>| {
-                rows.iter().filter(|(slot, _)| record.spec.owns(*slot)).count()
+                rows.iter()
+                    .filter(|(slot, _)| record.spec.owns(*slot))
+                    .count()
             };
             if self.step == Step::Link && owned(&database.rows) != owned(&self.acknowledged) {
                 return Err(format!("{} lacks an acknowledged commit", record.name()));

@@ -90,7 +90,11 @@ impl World {
         let unit_count = rng.random_range(1..=3);
         let clock = |rng: &mut ChaCha8Rng| Clock {
             offset_us: rng.random_range(0..1_000 * SECOND),
-            rate: if options.scenario.drifts() { rng.random_range(990_000..=1_010_000) } else { SECOND },
+            rate: if options.scenario.drifts() {
+                rng.random_range(990_000..=1_010_000)
+            } else {
+                SECOND
+            },
         };
         let clocks = std::array::from_fn(|_| clock(&mut rng));
         let plan = Plan::new(&mut rng, options, unit_count);
@@ -113,7 +117,9 @@ impl World {
             power: [true; DC_COUNT],
             power_off_until: [0; DC_COUNT],
             disk_until: [0; DC_COUNT],
-            databases: (0..DC_COUNT * unit_count).map(|_| Postgres::new()).collect(),
+            databases: (0..DC_COUNT * unit_count)
+                .map(|_| Postgres::new())
+                .collect(),
             clocks,
             last_id: 0,
             rng,
@@ -142,7 +148,9 @@ impl World {
             }
             events += 1;
             if events > EVENTS_MAX {
-                self.violate("the simulator itself", || "too many events: livelock".to_owned());
+                self.violate("the simulator itself", || {
+                    "too many events: livelock".to_owned()
+                });
                 break;
             }
             let owner = event.owner;
@@ -166,8 +174,18 @@ impl World {
             Event::Promoted { at, timeline } => self.promoted(at, timeline),
             Event::Housekeeping { at } => self.housekeeping(at),
             Event::Stopping { at, since } => self.stopping(at, since),
-            Event::Log { at, conn, first, records } => self.log_arrives(at, conn, first, records),
-            Event::Confirm { at, standby, conn, flushed } => self.confirmed(at, standby, conn, flushed),
+            Event::Log {
+                at,
+                conn,
+                first,
+                records,
+            } => self.log_arrives(at, conn, first, records),
+            Event::Confirm {
+                at,
+                standby,
+                conn,
+                flushed,
+            } => self.confirmed(at, standby, conn, flushed),
             Event::Hangup { at, conn } => self.hung_up(at, conn),
             Event::Execute { at, attempt, epoch } => self.execute(at, attempt, epoch),
             Event::Poll { dc, unit } => self.poll(ReplicaId { dc, unit }),
@@ -178,9 +196,16 @@ impl World {
             Event::Renew { dc } => self.renew(dc),
             Event::SendReport { dc } => self.send_report(dc),
             Event::Resync { dc } => self.resync(dc),
-            Event::Arm { at, epoch, until_ms } => self.armed(at, epoch, until_ms),
+            Event::Arm {
+                at,
+                epoch,
+                until_ms,
+            } => self.armed(at, epoch, until_ms),
             Event::Deadline { at } => self.deadline(at),
-            Event::Killed { at, life: incarnation } => self.killed(at, incarnation),
+            Event::Killed {
+                at,
+                life: incarnation,
+            } => self.killed(at, incarnation),
             Event::ControlTick => self.control_tick(),
             Event::Write(intent) => self.store_write(*intent),
             Event::Publish => self.publish_routes(),
@@ -200,22 +225,48 @@ impl World {
         match (to, message) {
             (Proc::Control, Message::Report(report)) => self.control_report(*report),
             (Proc::Control, Message::List(dc)) => self.control_list(dc),
-            (Proc::Control, Message::GatewayReport { dc, report }) => self.control_gateway_report(dc, report),
-            (Proc::Agent(dc), Message::Reply { session, sequence, reply }) => {
+            (Proc::Control, Message::GatewayReport { dc, report }) => {
+                self.control_gateway_report(dc, report)
+            }
+            (
+                Proc::Agent(dc),
+                Message::Reply {
+                    session,
+                    sequence,
+                    reply,
+                },
+            ) => {
                 self.agent_reply(dc, session, sequence, &reply);
             }
             (Proc::Agent(dc), Message::Record(record)) => self.agent_record(dc, *record),
-            (Proc::Agent(dc), Message::PromiseRequest { round, from, request }) => {
+            (
+                Proc::Agent(dc),
+                Message::PromiseRequest {
+                    round,
+                    from,
+                    request,
+                },
+            ) => {
                 self.on_promise_request(dc, round, from, &request);
             }
-            (Proc::Agent(dc), Message::PromiseResponse { round, from, unit, reply }) => {
+            (
+                Proc::Agent(dc),
+                Message::PromiseResponse {
+                    round,
+                    from,
+                    unit,
+                    reply,
+                },
+            ) => {
                 self.on_promise_response(ReplicaId { dc, unit }, round, from, &reply);
             }
             (Proc::Gateway(dc), Message::Table { version, routes }) => {
                 self.gateway_table(dc, version, routes);
             }
             (Proc::Gateway(dc), Message::Request { attempt }) => self.gateway_request(dc, attempt),
-            (Proc::Gateway(dc), Message::Forward { attempt, epoch }) => self.application(dc, attempt, epoch),
+            (Proc::Gateway(dc), Message::Forward { attempt, epoch }) => {
+                self.application(dc, attempt, epoch)
+            }
             (Proc::Gateway(dc), Message::Result { attempt, outcome }) => {
                 self.gateway_result(dc, attempt, outcome);
             }
@@ -240,7 +291,10 @@ impl World {
 
     /// Two databases of a unit: the first to change, the second to read.
     pub fn db_pair(&mut self, change: ReplicaId, read: ReplicaId) -> (&mut Postgres, &Postgres) {
-        let (c, r) = (change.dc * self.unit_count + change.unit, read.dc * self.unit_count + read.unit);
+        let (c, r) = (
+            change.dc * self.unit_count + change.unit,
+            read.dc * self.unit_count + read.unit,
+        );
         assert_ne!(c, r, "a database does not follow itself");
         if c < r {
             let (left, right) = self.databases.split_at_mut(r);
@@ -260,7 +314,8 @@ impl World {
     /// A site's own clock in milliseconds. Data centers have theirs; so has the control plane.
     pub fn clock_ms(&self, site: Site) -> u64 {
         let clock = self.clocks[site];
-        (clock.offset_us + self.now / SECOND * clock.rate + self.now % SECOND * clock.rate / SECOND) / MS
+        (clock.offset_us + self.now / SECOND * clock.rate + self.now % SECOND * clock.rate / SECOND)
+            / MS
     }
 
     /// Virtual microseconds until a site's clock shows at least that.
@@ -272,7 +327,8 @@ impl World {
     /// Schedules an event for the current incarnation of a process.
     pub fn after(&mut self, delay: Micros, owner: Proc, event: Event) {
         let incarnation = self.processes.incarnation(owner);
-        self.queue.push(self.now + delay, owner, Some(incarnation), event);
+        self.queue
+            .push(self.now + delay, owner, Some(incarnation), event);
     }
 
     /// Schedules an event of the world itself.
@@ -285,7 +341,8 @@ impl World {
         let site = site_of(to);
         let copies = self.net.copies(&mut self.rng, channel, from, site);
         for delay in copies.into_iter().flatten() {
-            self.queue.push(self.now + delay, to, None, Event::Deliver(message.clone()));
+            self.queue
+                .push(self.now + delay, to, None, Event::Deliver(message.clone()));
         }
     }
 
@@ -308,8 +365,13 @@ impl World {
     pub fn violate(&mut self, rule: &'static str, detail: impl FnOnce() -> String) {
         if self.violation.is_none() {
             let detail = detail();
-            self.trace.log(self.now, "VIOLATION", || format!("{rule}: {detail}"));
-            self.violation = Some(Violation { time: self.now, rule, detail });
+            self.trace
+                .log(self.now, "VIOLATION", || format!("{rule}: {detail}"));
+            self.violation = Some(Violation {
+                time: self.now,
+                rule,
+                detail,
+            });
         }
     }
 }

@@ -54,7 +54,9 @@ pub(crate) fn adjust(
     as_of: Date,
 ) -> Date {
     let calendar = calendars.iter().rfind(|calendar| calendar.from <= as_of);
-    let Some((convention, calendar)) = convention.zip(calendar) else { return date };
+    let Some((convention, calendar)) = convention.zip(calendar) else {
+        return date;
+    };
     let is_business_day = |day: &Date| {
         calendar.worked.contains(day)
             || day.weekday().to_monday_one_offset() <= 5 && !calendar.closed.contains(day)
@@ -99,7 +101,11 @@ mod tests {
                 to,
                 "{from} {convention:?}"
             );
-            assert_eq!(adjust(from, Some(convention), &calendars, date(2025, 3, 31)), from, "not known yet");
+            assert_eq!(
+                adjust(from, Some(convention), &calendars, date(2025, 3, 31)),
+                from,
+                "not known yet"
+            );
             assert_eq!(adjust(from, None, &calendars, date(2025, 4, 1)), from);
         }
     }

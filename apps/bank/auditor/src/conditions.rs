@@ -27,8 +27,11 @@ pub(crate) fn effective_on<'b>(conditions: &[&'b Conditions], day: Date) -> Opti
 }
 
 pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report: &mut Report) {
-    let accounts: HashMap<&str, &Account> =
-        input.accounts.iter().map(|account| (account.account.as_str(), account)).collect();
+    let accounts: HashMap<&str, &Account> = input
+        .accounts
+        .iter()
+        .map(|account| (account.account.as_str(), account))
+        .collect();
     let mut entries: HashMap<&str, Vec<&Entry>> = HashMap::new();
     // Refund credits by original posting. They go to suspense if the account cannot be credited.
     let mut refund: HashMap<&str, &Entry> = HashMap::new();
@@ -36,20 +39,33 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
         if let Some(account) = entry.account.as_deref() {
             entries.entry(account).or_default().push(entry);
         }
-        if let Some(taken) = entry.refund_of.as_deref().filter(|_| entry.credit_minor > 0) {
+        if let Some(taken) = entry
+            .refund_of
+            .as_deref()
+            .filter(|_| entry.credit_minor > 0)
+        {
             refund.insert(taken, entry);
         }
     }
-    let income_complete = input.receivables.as_ref().is_none_or(|receivables| receivables.income_complete);
+    let income_complete = input
+        .receivables
+        .as_ref()
+        .is_none_or(|receivables| receivables.income_complete);
     for (number, conditions) in by_account(input) {
         let Some(account) = accounts.get(number) else {
-            report.add("conditions.no_account", number, "conditions without account");
+            report.add(
+                "conditions.no_account",
+                number,
+                "conditions without account",
+            );
             continue;
         };
         let mut own = entries.remove(number).unwrap_or_default();
         own.retain(|entry| entry.code == account.principal);
-        let refunds: Vec<&Entry> =
-            own.iter().filter_map(|entry| refund.get(entry.posting.as_str()).copied()).collect();
+        let refunds: Vec<&Entry> = own
+            .iter()
+            .filter_map(|entry| refund.get(entry.posting.as_str()).copied())
+            .collect();
         own.extend(refunds.into_iter().filter(|entry| entry.account.is_none()));
         own.sort_unstable_by_key(|entry| entry.number);
         let Some(fees) = audit_account(account, &conditions, &own, report) else {
@@ -57,8 +73,16 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
             continue;
         };
         if income_complete {
-            let through_close = fees.range(..=input.closed_through).map(|(_, minor)| minor).sum();
-            expected.add(&account.entity, account.currency, &conditions[0].income, through_close);
+            let through_close = fees
+                .range(..=input.closed_through)
+                .map(|(_, minor)| minor)
+                .sum();
+            expected.add(
+                &account.entity,
+                account.currency,
+                &conditions[0].income,
+                through_close,
+            );
         }
     }
 }
@@ -80,7 +104,9 @@ impl<'b> FeeTracker<'b> {
     /// Returns the monthly counter for the transaction's kind.
     fn count(&mut self, order: &Entry) -> &mut u32 {
         let day = order.booked_on;
-        self.counts.entry((day.year(), day.month(), order.kind)).or_default()
+        self.counts
+            .entry((day.year(), day.month(), order.kind))
+            .or_default()
     }
 
     /// Records a transaction; `None` if a fee rate is invalid.
@@ -91,7 +117,11 @@ impl<'b> FeeTracker<'b> {
         if let Some(fee) = fees.iter().find(|fee| fee.kind == order.kind) {
             let count = self.count(order);
             *count += 1;
-            costs = Some(if *count > fee.free { cost(fee, minor.abs())? } else { 0 });
+            costs = Some(if *count > fee.free {
+                cost(fee, minor.abs())?
+            } else {
+                0
+            });
         }
         *self.due.entry(order.booked_on).or_default() += costs.unwrap_or(0);
         self.by_posting.insert(&order.posting, (order, costs));
@@ -100,7 +130,10 @@ impl<'b> FeeTracker<'b> {
 
     /// Refunds a returned transaction's fee and removes it from the monthly and daily counters.
     fn refund(&mut self, refund: &Entry) {
-        let order = refund.refund_of.as_deref().and_then(|order| self.by_posting.remove(order));
+        let order = refund
+            .refund_of
+            .as_deref()
+            .and_then(|order| self.by_posting.remove(order));
         let Some((order, costs)) = order else { return };
         *self.daily_debits.entry(order.booked_on).or_default() += i128::from(order.credit_minor);
         if let Some(costs) = costs {
@@ -121,17 +154,28 @@ fn audit_account(
     let (mut orders, mut balance) = (FeeTracker::default(), 0_i128);
     let mut taken = BTreeMap::<Date, i128>::new();
     // The final payout of a closed account is exempt from fees and limits.
-    let last = own.iter().rfind(|entry| entry.account.is_some()).map(|entry| entry.number);
+    let last = own
+        .iter()
+        .rfind(|entry| entry.account.is_some())
+        .map(|entry| entry.number);
     let last = last.filter(|_| account.closed.is_some());
     for entry in own {
         let minor = i128::from(entry.credit_minor);
         let day = entry.booked_on;
         // Refunds in suspense do not affect the account balance.
         balance += if entry.account.is_some() { minor } else { 0 };
-        let Some(conditions) = effective_on(conditions, day) else { continue };
-        let above = |limit: Option<i64>, amount: i128| limit.is_some_and(|limit| amount > i128::from(limit));
+        let Some(conditions) = effective_on(conditions, day) else {
+            continue;
+        };
+        let above = |limit: Option<i64>, amount: i128| {
+            limit.is_some_and(|limit| amount > i128::from(limit))
+        };
         let mut violation = |what: &str| {
-            report.add("conditions.limit", at, format!("entry {} {what}", entry.number));
+            report.add(
+                "conditions.limit",
+                at,
+                format!("entry {} {what}", entry.number),
+            );
         };
         match entry.kind {
             Kind::Fee => *taken.entry(day).or_default() -= minor,
@@ -139,11 +183,15 @@ fn audit_account(
             Kind::Transfer | Kind::Payment | Kind::Withdrawal | Kind::Exchange if minor < 0 => {
                 orders.add(entry, &conditions.fees)?;
                 let of_day = orders.daily_debits[&day];
-                if above(conditions.transaction_max_minor, -minor) || above(conditions.day_max_minor, of_day)
+                if above(conditions.transaction_max_minor, -minor)
+                    || above(conditions.day_max_minor, of_day)
                 {
                     violation("exceeds a debit limit");
                 }
-                if conditions.balance_min_minor.is_some_and(|least| balance < i128::from(least)) {
+                if conditions
+                    .balance_min_minor
+                    .is_some_and(|least| balance < i128::from(least))
+                {
                     violation("violates the minimum balance");
                 }
             }
@@ -163,7 +211,12 @@ fn audit_account(
     let days: BTreeSet<Date> = due.keys().chain(taken.keys()).copied().collect();
     for day in days {
         let of = |minors: &BTreeMap<Date, i128>| minors.get(&day).copied().unwrap_or(0);
-        report.compare("conditions.fee", format!("{at} on {day}"), of(&taken), of(&due));
+        report.compare(
+            "conditions.fee",
+            format!("{at} on {day}"),
+            of(&taken),
+            of(&due),
+        );
     }
     Some(due)
 }
@@ -192,18 +245,33 @@ mod tests {
         ("b", Kind::Payment, date(2003, 6, 2), -300, None),
         ("fee of b", Kind::Fee, date(2003, 6, 2), -10, None),
         ("b is back", Kind::Other, date(2003, 6, 2), 300, Some("b")),
-        ("fee of b is back", Kind::Fee, date(2003, 6, 2), 10, Some("fee of b")),
+        (
+            "fee of b is back",
+            Kind::Fee,
+            date(2003, 6, 2),
+            10,
+            Some("fee of b"),
+        ),
         ("a is back", Kind::Other, date(2003, 6, 2), 600, Some("a")),
         ("free again", Kind::Payment, date(2003, 6, 2), -1_000, None),
         ("c", Kind::Payment, date(2003, 6, 3), -100, None),
         ("fee of c", Kind::Fee, date(2003, 6, 3), -10, None),
         // The account no longer accepts credits, so both refunds go to suspense.
         ("c is back", Kind::Other, date(2003, 7, 1), 100, Some("c")),
-        ("fee of c is back", Kind::Fee, date(2003, 7, 1), 10, Some("fee of c")),
+        (
+            "fee of c is back",
+            Kind::Fee,
+            date(2003, 7, 1),
+            10,
+            Some("fee of c"),
+        ),
     ];
 
     fn test_entity() -> BookingEntity {
-        BookingEntity { member: "qingshen".into(), branch: "1".into() }
+        BookingEntity {
+            member: "qingshen".into(),
+            branch: "1".into(),
+        }
     }
 
     fn entry((number, movement): (u64, Movement)) -> Entry {
@@ -226,7 +294,13 @@ mod tests {
     }
 
     fn fixture() -> AuditInput {
-        let fee = Fee { kind: Kind::Payment, free: 1, rate: "0%".into(), min_minor: 10, max_minor: None };
+        let fee = Fee {
+            kind: Kind::Payment,
+            free: 1,
+            rate: "0%".into(),
+            min_minor: 10,
+            max_minor: None,
+        };
         AuditInput {
             closed_through: date(2003, 7, 1),
             accounts: vec![Account {
@@ -276,7 +350,10 @@ mod tests {
     #[test]
     fn returned_payments_are_free_and_uncounted() {
         let report = audited(&fixture());
-        assert!(report.is_clean() && report.coverage.fees == 1, "{report:#?}");
+        assert!(
+            report.is_clean() && report.coverage.fees == 1,
+            "{report:#?}"
+        );
         for (removed, rule) in [
             ("fee of b is back", "conditions.fee"),
             ("fee of c is back", "conditions.fee"),
@@ -286,19 +363,32 @@ mod tests {
         ] {
             let mut input = fixture();
             input.entries.retain(|entry| entry.posting != removed);
-            assert!(audited(&input).counts.contains_key(rule), "without {removed:?}");
+            assert!(
+                audited(&input).counts.contains_key(rule),
+                "without {removed:?}"
+            );
         }
     }
 
     #[test]
     fn uses_effective_conditions() {
         let mut input = fixture();
-        let later = Conditions { from: date(2003, 6, 3), fees: Vec::new(), ..input.conditions[0].clone() };
+        let later = Conditions {
+            from: date(2003, 6, 3),
+            fees: Vec::new(),
+            ..input.conditions[0].clone()
+        };
         input.conditions.insert(0, later);
         let report = audited(&input);
-        assert_eq!(report.findings[0].at, "payer on 2003-06-03", "discontinued fee was charged: {report:#?}");
+        assert_eq!(
+            report.findings[0].at, "payer on 2003-06-03",
+            "discontinued fee was charged: {report:#?}"
+        );
         input.conditions[0].balance_min_minor = Some(8_901);
-        assert!(audited(&input).counts.contains_key("conditions.limit"), "8,900 are left on 3 June");
+        assert!(
+            audited(&input).counts.contains_key("conditions.limit"),
+            "8,900 are left on 3 June"
+        );
     }
 
     #[test]

@@ -29,7 +29,9 @@ impl FromStr for Currency {
     fn from_str(code: &str) -> Result<Self, String> {
         let letters = <[u8; 3]>::try_from(code.as_bytes()).ok();
         let letters = letters.filter(|letters| letters.iter().all(u8::is_ascii_uppercase));
-        letters.map(Self).ok_or_else(|| format!("{code:?} is not an ISO 4217 code such as CNY"))
+        letters
+            .map(Self)
+            .ok_or_else(|| format!("{code:?} is not an ISO 4217 code such as CNY"))
     }
 }
 
@@ -48,6 +50,8 @@ impl From<Currency> for String {
 
 impl fmt::Display for Currency {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|letter| f.write_char(char::from(*letter)))
+        self.0
+            .iter()
+            .try_for_each(|letter| f.write_char(char::from(*letter)))
     }
 }

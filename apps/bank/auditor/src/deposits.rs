@@ -22,7 +22,10 @@ impl<'b> Rates<'b> {
     pub(crate) fn new(input: &'b AuditInput) -> Self {
         let mut named: HashMap<&str, BTreeMap<Date, &str>> = HashMap::new();
         for rate in &input.rates {
-            named.entry(&rate.name).or_default().insert(rate.from, &rate.rate);
+            named
+                .entry(&rate.name)
+                .or_default()
+                .insert(rate.from, &rate.rate);
         }
         Self(named)
     }
@@ -66,14 +69,22 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
         }
     }
     for account in &input.accounts {
-        let Product::Deposit(deposit) = &account.product else { continue };
+        let Product::Deposit(deposit) = &account.product else {
+            continue;
+        };
         if account.opened > input.closed_through {
             continue;
         }
         report.coverage.deposits += 1;
-        let account_entries = entries.get(account.account.as_str()).map_or(&[][..], Vec::as_slice);
-        let audited =
-            DepositAudit { account, deposit, entries: account_entries, through: input.closed_through };
+        let account_entries = entries
+            .get(account.account.as_str())
+            .map_or(&[][..], Vec::as_slice);
+        let audited = DepositAudit {
+            account,
+            deposit,
+            entries: account_entries,
+            through: input.closed_through,
+        };
         if audited.run(&rates, expected, report).is_none() {
             report.add("deposit.rate", &account.account, "missing or invalid rate");
         }
@@ -89,17 +100,33 @@ struct DepositAudit<'a, 'b> {
 
 impl<'b> DepositAudit<'_, 'b> {
     /// Returns `None` if a rate is missing or invalid.
-    fn run(&self, rates: &Rates<'b>, expected: &mut ExpectedBalances, report: &mut Report) -> Option<()> {
+    fn run(
+        &self,
+        rates: &Rates<'b>,
+        expected: &mut ExpectedBalances,
+        report: &mut Report,
+    ) -> Option<()> {
         let (settled, (accrued, overdraft)) = self.recompute(rates)?;
         report.coverage.settlements += settled.len() as u64;
         let (paid, charged) = self.check_payments(report, &settled);
         // Interest payable or receivable = settled + accrued - paid, as of the last closed day.
-        let closed = || settled.iter().filter(|settlement| settlement.settled_on <= self.through);
+        let closed = || {
+            settled
+                .iter()
+                .filter(|settlement| settlement.settled_on <= self.through)
+        };
         let payable = closed().map(|it| it.interest_minor).sum::<i128>() + accrued - paid;
         let receivable = closed().map(|it| it.overdraft_minor).sum::<i128>() + overdraft - charged;
-        let Account { entity, currency, .. } = self.account;
+        let Account {
+            entity, currency, ..
+        } = self.account;
         expected.add(entity, *currency, &self.deposit.accrued, payable);
-        expected.add(entity, *currency, &self.deposit.overdraft_accrued, -receivable);
+        expected.add(
+            entity,
+            *currency,
+            &self.deposit.overdraft_accrued,
+            -receivable,
+        );
         Some(())
     }
 
@@ -129,20 +156,36 @@ impl<'b> DepositAudit<'_, 'b> {
         let mut movements = self.movements();
         let mut settled = Vec::new();
         let mut balance = 0_i128;
-        let mut carry = (Fraction::new(self.deposit.carried_minor, 1), Fraction::zero());
+        let mut carry = (
+            Fraction::new(self.deposit.carried_minor, 1),
+            Fraction::zero(),
+        );
         let mut period = Period::begin(self.account.opened);
         let mut day = self.account.opened;
-        let closing = self.account.closed.filter(|closed| *closed <= next_day(self.through));
+        let closing = self
+            .account
+            .closed
+            .filter(|closed| *closed <= next_day(self.through));
         let end = closing.unwrap_or(next_day(self.through));
-        let unit = if terms.whole_units { 10_i128.pow(self.account.currency.decimals().into()) } else { 1 };
+        let unit = if terms.whole_units {
+            10_i128.pow(self.account.currency.decimals().into())
+        } else {
+            1
+        };
         while day < end {
             balance += movements.remove(&day).unwrap_or(0);
-            let interest_base = if balance < 0 { balance } else { balance / unit * unit };
+            let interest_base = if balance < 0 {
+                balance
+            } else {
+                balance / unit * unit
+            };
             period.add(self.account.opened, day, interest_base, terms, rates)?;
             if settles(day, &terms.settles_in, terms.settles_on) {
                 let settlement = self.settle(&period, &mut carry, day, next_day(day), rates)?;
                 if terms.compounds {
-                    let net = settlement.interest_minor - settlement.tax_minor - settlement.overdraft_minor;
+                    let net = settlement.interest_minor
+                        - settlement.tax_minor
+                        - settlement.overdraft_minor;
                     *movements.entry(next_day(day)).or_default() += net;
                 }
                 settled.push(settlement);
@@ -153,7 +196,10 @@ impl<'b> DepositAudit<'_, 'b> {
         let mut accrued = (0, 0);
         if closing.is_none_or(|closed| closed > self.through) {
             let interest = period.value(self.account.opened, self.through, terms, rates)?;
-            accrued = (interest.plus(&carry.0).rounded(), period.overdraft(terms)?.plus(&carry.1).rounded());
+            accrued = (
+                interest.plus(&carry.0).rounded(),
+                period.overdraft(terms)?.plus(&carry.1).rounded(),
+            );
         }
         if let Some(closed) = closing {
             settled.push(self.settle(&period, &mut carry, closed, closed, rates)?);
@@ -170,19 +216,29 @@ impl<'b> DepositAudit<'_, 'b> {
         rates: &Rates<'b>,
     ) -> Option<Settlement> {
         let terms = &self.deposit.terms;
-        let exact = period.value(self.account.opened, rate_of, terms, rates)?.plus(&carry.0);
+        let exact = period
+            .value(self.account.opened, rate_of, terms, rates)?
+            .plus(&carry.0);
         let owed = period.overdraft(terms)?.plus(&carry.1);
         let (interest_minor, overdraft_minor) = (exact.rounded(), owed.rounded());
         let tax_minor = match &terms.tax {
             None => 0,
-            Some(tax) => parse_rate(rates.on(rate_of, tax)?)?.scaled(interest_minor.max(0), 1).rounded(),
+            Some(tax) => parse_rate(rates.on(rate_of, tax)?)?
+                .scaled(interest_minor.max(0), 1)
+                .rounded(),
         };
         let left = |exact: &Fraction, settled: i128| match terms.remainder {
             Remainder::Carried => exact.plus(&Fraction::new(-settled, 1)).reduced(),
             Remainder::Dropped => Fraction::zero(),
         };
         *carry = (left(&exact, interest_minor), left(&owed, overdraft_minor));
-        Some(Settlement { settled_on: rate_of, paid_on, interest_minor, tax_minor, overdraft_minor })
+        Some(Settlement {
+            settled_on: rate_of,
+            paid_on,
+            interest_minor,
+            tax_minor,
+            overdraft_minor,
+        })
     }
 
     /// Compares actual with expected payments; returns the interest paid and the overdraft interest charged through the last
@@ -190,7 +246,8 @@ impl<'b> DepositAudit<'_, 'b> {
     fn check_payments(&self, report: &mut Report, settled: &[Settlement]) -> (i128, i128) {
         // Interest settled at end of day is paid on the next day.
         let last = next_day(self.through);
-        let (mut interest, mut tax): (BTreeMap<Date, i128>, BTreeMap<Date, i128>) = Default::default();
+        let (mut interest, mut tax): (BTreeMap<Date, i128>, BTreeMap<Date, i128>) =
+            Default::default();
         let (mut through_close, mut charged, mut charged_through_close) = (0, 0, 0);
         let mut backdated = false;
         for entry in self.entries.iter().filter(|entry| entry.booked_on <= last) {
@@ -214,7 +271,12 @@ impl<'b> DepositAudit<'_, 'b> {
         let at = &self.account.account;
         let sum = |paid: &BTreeMap<Date, i128>| paid.values().sum::<i128>();
         let due = |of: fn(&Settlement) -> i128| settled.iter().map(of).sum::<i128>();
-        report.compare("deposit.interest", at, sum(&interest), due(|s| s.interest_minor));
+        report.compare(
+            "deposit.interest",
+            at,
+            sum(&interest),
+            due(|s| s.interest_minor),
+        );
         report.compare("deposit.tax", at, sum(&tax), due(|s| s.tax_minor));
         report.compare("deposit.overdraft", at, charged, due(|s| s.overdraft_minor));
         if !backdated {
@@ -242,7 +304,12 @@ struct Period<'b> {
 
 impl<'b> Period<'b> {
     fn begin(from: Date) -> Self {
-        Self { from, by_rate: BTreeMap::new(), by_tier: BTreeMap::new(), overdrawn: BTreeMap::new() }
+        Self {
+            from,
+            by_rate: BTreeMap::new(),
+            by_tier: BTreeMap::new(),
+            overdrawn: BTreeMap::new(),
+        }
     }
 
     fn add(
@@ -254,12 +321,18 @@ impl<'b> Period<'b> {
         rates: &Rates<'b>,
     ) -> Option<()> {
         // Count from the period start because 30/360 is not additive.
-        let interest_days = days(terms.days, self.from, next_day(day)) - days(terms.days, self.from, day);
-        let rate_of = if terms.fixing == Fixing::OpeningDay { opened } else { day };
+        let interest_days =
+            days(terms.days, self.from, next_day(day)) - days(terms.days, self.from, day);
+        let rate_of = if terms.fixing == Fixing::OpeningDay {
+            opened
+        } else {
+            day
+        };
         if interest_base < 0 {
             if let Some(overdraft) = &terms.overdraft {
                 let rate = rates.on(rate_of, overdraft)?;
-                *self.overdrawn.entry(rate).or_default() -= interest_base * i128::from(interest_days);
+                *self.overdrawn.entry(rate).or_default() -=
+                    interest_base * i128::from(interest_days);
             }
             return Some(());
         }
@@ -277,13 +350,21 @@ impl<'b> Period<'b> {
 
     /// Returns the period's overdraft interest.
     fn overdraft(&self, terms: &DepositTerms) -> Option<Fraction> {
-        self.overdrawn.iter().try_fold(Fraction::zero(), |sum, (rate, minor_days)| {
-            Some(sum.plus(&parse_rate(*rate)?.scaled(*minor_days, year(terms.days))))
-        })
+        self.overdrawn
+            .iter()
+            .try_fold(Fraction::zero(), |sum, (rate, minor_days)| {
+                Some(sum.plus(&parse_rate(*rate)?.scaled(*minor_days, year(terms.days))))
+            })
     }
 
     /// Returns the period's credit interest if settled at the rates effective on `on`.
-    fn value(&self, opened: Date, on: Date, terms: &'b DepositTerms, rates: &Rates<'b>) -> Option<Fraction> {
+    fn value(
+        &self,
+        opened: Date,
+        on: Date,
+        terms: &'b DepositTerms,
+        rates: &Rates<'b>,
+    ) -> Option<Fraction> {
         let year = year(terms.days);
         let mut sum = Fraction::zero();
         for (rate, minor_days) in &self.by_rate {
@@ -302,9 +383,21 @@ fn split_by_tier(terms: &DepositTerms, interest_base: i128) -> Vec<(usize, i128)
     let begins = |tier: usize| i128::from(terms.tiers[tier].from_minor);
     let mut reached = (0..terms.tiers.len()).filter(|tier| begins(*tier) <= interest_base);
     if terms.marginal {
-        let ends = |tier: usize| if tier + 1 < terms.tiers.len() { begins(tier + 1) } else { i128::MAX };
-        reached.map(|tier| (tier, interest_base.min(ends(tier)) - begins(tier))).collect()
+        let ends = |tier: usize| {
+            if tier + 1 < terms.tiers.len() {
+                begins(tier + 1)
+            } else {
+                i128::MAX
+            }
+        };
+        reached
+            .map(|tier| (tier, interest_base.min(ends(tier)) - begins(tier)))
+            .collect()
     } else {
-        reached.next_back().map(|tier| (tier, interest_base)).into_iter().collect()
+        reached
+            .next_back()
+            .map(|tier| (tier, interest_base))
+            .into_iter()
+            .collect()
     }
 }

@@ -10,7 +10,10 @@ use crate::input::{AuditInput, Entry, Exchange, ExchangeRate, Kind};
 pub(crate) fn audit(input: &AuditInput, report: &mut Report) {
     let mut postings: HashMap<&str, Vec<&Entry>> = HashMap::new();
     // Skip the bank's position entries: they offset the customer entries in each currency.
-    for entry in input.entries.iter().filter(|entry| entry.kind == Kind::Exchange && entry.account.is_some())
+    for entry in input
+        .entries
+        .iter()
+        .filter(|entry| entry.kind == Kind::Exchange && entry.account.is_some())
     {
         postings.entry(&entry.posting).or_default().push(entry);
     }
@@ -43,16 +46,31 @@ fn check_deal(
     report: &mut Report,
 ) {
     let at = &exchange.posting;
-    let sides = [(source.currency, &exchange.bought_at), (received.currency, &exchange.sold_at)];
+    let sides = [
+        (source.currency, &exchange.bought_at),
+        (received.currency, &exchange.sold_at),
+    ];
     for (side, (currency, price)) in sides.into_iter().enumerate() {
-        let published = rates.iter().filter(|rate| rate.currency == currency && rate.since <= exchange.at);
-        let mut prices = published.map(|rate| if side == 0 { &rate.buying } else { &rate.selling });
+        let published = rates
+            .iter()
+            .filter(|rate| rate.currency == currency && rate.since <= exchange.at);
+        let mut prices = published.map(|rate| {
+            if side == 0 {
+                &rate.buying
+            } else {
+                &rate.selling
+            }
+        });
         let is_known = match price {
             None => currency == Currency::CNY,
             Some(price) => currency != Currency::CNY && prices.any(|known| known == price),
         };
         if !is_known {
-            report.add("exchange.rate", at, format!("the {currency} rate was not published at deal time"));
+            report.add(
+                "exchange.rate",
+                at,
+                format!("the {currency} rate was not published at deal time"),
+            );
         }
     }
     match convert(exchange, source, received.currency) {
@@ -66,8 +84,12 @@ fn convert(exchange: &Exchange, source: &Entry, currency: Currency) -> Option<i1
     let price = |price: &Option<String>| Fraction::decimal(price.as_deref().unwrap_or("1"));
     let units = |currency: Currency| Fraction::new(10_i64.pow(currency.decimals().into()), 1);
     let given_minor = Fraction::new(-i128::from(source.credit_minor), 1);
-    let yuan = given_minor.times(&price(&exchange.bought_at)?).divided(&units(source.currency))?;
-    let received = yuan.times(&units(currency)).divided(&price(&exchange.sold_at)?)?;
+    let yuan = given_minor
+        .times(&price(&exchange.bought_at)?)
+        .divided(&units(source.currency))?;
+    let received = yuan
+        .times(&units(currency))
+        .divided(&price(&exchange.sold_at)?)?;
     // floor(x) = round_half_up(x - 1/2).
     Some(received.plus(&Fraction::new(-1, 2)).rounded())
 }
@@ -85,10 +107,26 @@ mod tests {
 
     /// 10 dollars for 71.23 yuan, of which a tenth of a fen stays with the bank.
     const ENTRIES: [Line<'_>; 4] = [
-        ("x", Kind::Exchange, Some("dollars"), "201101", "USD", -1_000, DAY),
+        (
+            "x",
+            Kind::Exchange,
+            Some("dollars"),
+            "201101",
+            "USD",
+            -1_000,
+            DAY,
+        ),
         ("x", Kind::Exchange, None, "300201", "USD", 1_000, DAY),
         ("x", Kind::Exchange, None, "300201", "CNY", -7_123, DAY),
-        ("x", Kind::Exchange, Some("yuan"), "201101", "CNY", 7_123, DAY),
+        (
+            "x",
+            Kind::Exchange,
+            Some("yuan"),
+            "201101",
+            "CNY",
+            7_123,
+            DAY,
+        ),
     ];
 
     fn fixture() -> AuditInput {
@@ -99,10 +137,20 @@ mod tests {
             buying: buying.into(),
             selling: "7.2".into(),
         };
-        let deal =
-            Exchange { posting: "x".into(), at: moment(50), bought_at: Some("7.1231".into()), sold_at: None };
-        let exchanges = Exchanges { rates: vec![rate(10, "7.1231"), rate(60, "7.1")], deals: vec![deal] };
-        AuditInput { exchanges, ..input_from(DAY.0, &ENTRIES) }
+        let deal = Exchange {
+            posting: "x".into(),
+            at: moment(50),
+            bought_at: Some("7.1231".into()),
+            sold_at: None,
+        };
+        let exchanges = Exchanges {
+            rates: vec![rate(10, "7.1231"), rate(60, "7.1")],
+            deals: vec![deal],
+        };
+        AuditInput {
+            exchanges,
+            ..input_from(DAY.0, &ENTRIES)
+        }
     }
 
     #[test]
@@ -116,10 +164,22 @@ mod tests {
         };
         let none: [&str; 0] = [];
         assert_eq!(violations(|_| ()), none);
-        assert_eq!(violations(|input| input.entries[3].credit_minor += 1), ["exchange.amount"]);
-        assert_eq!(violations(|input| input.entries[3].credit_minor -= 1), ["exchange.amount"]);
-        assert_eq!(violations(|input| input.exchanges.deals.clear()), ["exchange.rate"]);
-        assert_eq!(violations(|input| drop(input.exchanges.rates.remove(0))), ["exchange.rate"]);
+        assert_eq!(
+            violations(|input| input.entries[3].credit_minor += 1),
+            ["exchange.amount"]
+        );
+        assert_eq!(
+            violations(|input| input.entries[3].credit_minor -= 1),
+            ["exchange.amount"]
+        );
+        assert_eq!(
+            violations(|input| input.exchanges.deals.clear()),
+            ["exchange.rate"]
+        );
+        assert_eq!(
+            violations(|input| drop(input.exchanges.rates.remove(0))),
+            ["exchange.rate"]
+        );
         // A future rate, and the selling instead of the buying rate.
         for price in ["7.1", "7.2"] {
             let (mut input, mut report) = (fixture(), Report::default());
@@ -127,7 +187,10 @@ mod tests {
             audit(&input, &mut report);
             assert!(report.counts.contains_key("exchange.rate"), "{price}");
         }
-        assert_eq!(violations(|input| drop(input.entries.remove(3))), ["exchange.entries"]);
+        assert_eq!(
+            violations(|input| drop(input.entries.remove(3))),
+            ["exchange.entries"]
+        );
     }
 
     #[test]
@@ -139,7 +202,10 @@ mod tests {
             sold_at: Some("7.2".into()),
             ..input.exchanges.deals[0].clone()
         };
-        let yen = Entry { currency: "JPY".parse().unwrap(), ..input.entries[0].clone() };
+        let yen = Entry {
+            currency: "JPY".parse().unwrap(),
+            ..input.entries[0].clone()
+        };
         assert_eq!(convert(&exchange, &yen, "USD".parse().unwrap()), Some(640));
     }
 }

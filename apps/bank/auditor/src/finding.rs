@@ -80,12 +80,22 @@ impl Report {
         *count += 1;
         if *count <= FINDINGS_PER_RULE_MAX as u64 {
             let (at, detail) = (at.to_string(), detail.to_string());
-            self.findings.push(Finding { rule: rule.to_owned(), at, detail });
+            self.findings.push(Finding {
+                rule: rule.to_owned(),
+                at,
+                detail,
+            });
         }
     }
 
     /// Adds a finding if the amounts differ.
-    pub(crate) fn compare(&mut self, rule: &str, at: impl fmt::Display, actual: i128, expected: i128) {
+    pub(crate) fn compare(
+        &mut self,
+        rule: &str,
+        at: impl fmt::Display,
+        actual: i128,
+        expected: i128,
+    ) {
         if actual != expected {
             self.add(rule, at, format!("found {actual}, expected {expected}"));
         }

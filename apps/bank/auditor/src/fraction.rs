@@ -12,23 +12,34 @@ pub(crate) struct Fraction {
 impl Fraction {
     /// Zero.
     pub(crate) fn zero() -> Self {
-        Self { numer: BigInt::from(0), denom: BigInt::from(1) }
+        Self {
+            numer: BigInt::from(0),
+            denom: BigInt::from(1),
+        }
     }
 
     /// Creates a fraction. The denominator must be positive.
     pub(crate) fn new(numer: impl Into<BigInt>, denom: impl Into<BigInt>) -> Self {
-        Self { numer: numer.into(), denom: denom.into() }
+        Self {
+            numer: numer.into(),
+            denom: denom.into(),
+        }
     }
 
     /// Parses a percentage such as `-0.35%`.
     pub(crate) fn percent(text: &str) -> Option<Self> {
         let number = Self::decimal(text.strip_suffix('%')?)?;
-        Some(Self { denom: number.denom * 100, ..number })
+        Some(Self {
+            denom: number.denom * 100,
+            ..number
+        })
     }
 
     /// Parses a decimal such as `1.5`.
     pub(crate) fn decimal(text: &str) -> Option<Self> {
-        let (sign, digits) = text.strip_prefix('-').map_or((1, text), |digits| (-1, digits));
+        let (sign, digits) = text
+            .strip_prefix('-')
+            .map_or((1, text), |digits| (-1, digits));
         let (whole, decimals) = digits.split_once('.').unwrap_or((digits, ""));
         let all = format!("{whole}{decimals}");
         if all.is_empty() || all.len() > 30 || !all.bytes().all(|b| b.is_ascii_digit()) {
@@ -36,12 +47,18 @@ impl Fraction {
         }
         let ten = BigInt::from(10);
         let denom = ten.pow(u32::try_from(decimals.len()).ok()?);
-        Some(Self { numer: all.parse::<BigInt>().ok()? * sign, denom })
+        Some(Self {
+            numer: all.parse::<BigInt>().ok()? * sign,
+            denom,
+        })
     }
 
     pub(crate) fn plus(&self, other: &Self) -> Self {
         if self.denom == other.denom {
-            return Self { numer: &self.numer + &other.numer, denom: self.denom.clone() };
+            return Self {
+                numer: &self.numer + &other.numer,
+                denom: self.denom.clone(),
+            };
         }
         Self {
             numer: &self.numer * &other.denom + &other.numer * &self.denom,
@@ -50,18 +67,27 @@ impl Fraction {
     }
 
     pub(crate) fn times(&self, other: &Self) -> Self {
-        Self { numer: &self.numer * &other.numer, denom: &self.denom * &other.denom }
+        Self {
+            numer: &self.numer * &other.numer,
+            denom: &self.denom * &other.denom,
+        }
     }
 
     /// Divides by `other`; `None` unless it is positive.
     pub(crate) fn divided(&self, other: &Self) -> Option<Self> {
         let above = other.numer > BigInt::from(0);
-        above.then(|| Self { numer: &self.numer * &other.denom, denom: &self.denom * &other.numer })
+        above.then(|| Self {
+            numer: &self.numer * &other.denom,
+            denom: &self.denom * &other.numer,
+        })
     }
 
     /// Multiplies by an integer and divides by a positive integer.
     pub(crate) fn scaled(&self, by: i128, divisor: i32) -> Self {
-        Self { numer: &self.numer * by, denom: &self.denom * divisor }
+        Self {
+            numer: &self.numer * by,
+            denom: &self.denom * divisor,
+        }
     }
 
     /// Reduces to lowest terms, which bounds the size of long-running sums.
@@ -71,7 +97,10 @@ impl Fraction {
             (a, b) = (b.clone(), a % b);
         }
         let common = if a < BigInt::from(0) { -a } else { a };
-        Self { numer: &self.numer / &common, denom: &self.denom / &common }
+        Self {
+            numer: &self.numer / &common,
+            denom: &self.denom / &common,
+        }
     }
 
     /// True if both are the same number.
@@ -81,7 +110,11 @@ impl Fraction {
 
     /// Clamps negative values to zero.
     pub(crate) fn floor_at_zero(self) -> Self {
-        if self.numer < BigInt::from(0) { Self::zero() } else { self }
+        if self.numer < BigInt::from(0) {
+            Self::zero()
+        } else {
+            self
+        }
     }
 
     /// Rounds half up to an integer.
@@ -110,12 +143,20 @@ mod tests {
         assert_eq!(percent("50%").plus(&Fraction::new(1, 3)).rounded(), 1);
         assert_eq!(Fraction::new(-7, 2).rounded(), -3);
         assert!(
-            Fraction::new(-7, 2).equals(&Fraction::new(-14, 4)) && !percent("1%").equals(&percent("1.01%"))
+            Fraction::new(-7, 2).equals(&Fraction::new(-14, 4))
+                && !percent("1%").equals(&percent("1.01%"))
         );
         assert!(percent("-1%").floor_at_zero().equals(&Fraction::zero()));
         assert_eq!(Fraction::new(-70, 20).reduced().denom, BigInt::from(2));
         assert_eq!(Fraction::new(0, 20).reduced().denom, BigInt::from(1));
-        assert_eq!(Fraction::decimal("1.5").unwrap().times(&percent("4%")).scaled(1000, 1).rounded(), 60);
+        assert_eq!(
+            Fraction::decimal("1.5")
+                .unwrap()
+                .times(&percent("4%"))
+                .scaled(1000, 1)
+                .rounded(),
+            60
+        );
         for bad in ["", "%", "1,5%", "1", "1e3%", "--1%", "٣%"] {
             assert!(Fraction::percent(bad).is_none(), "{bad}");
         }

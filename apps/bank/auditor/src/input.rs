@@ -3,8 +3,9 @@
 mod products;
 
 pub use products::{
-    DayCount, Deposit, DepositTerms, Fixing, FloatingTerms, Loan, Method, NoticeCancellation, NoticeRecord,
-    PrepaymentRecord, Product, RateRef, Remainder, Revolving, RollConvention, Term, Tier, TimeDeposit,
+    DayCount, Deposit, DepositTerms, Fixing, FloatingTerms, Loan, Method, NoticeCancellation,
+    NoticeRecord, PrepaymentRecord, Product, RateRef, Remainder, Revolving, RollConvention, Term,
+    Tier, TimeDeposit,
 };
 
 use std::collections::BTreeSet;
@@ -390,12 +391,24 @@ pub(crate) mod tests {
     use super::*;
 
     /// (posting, kind, account, GL code, currency, credit amount, (booking date, value date)).
-    pub(crate) type Line<'a> = (&'a str, Kind, Option<&'a str>, &'a str, &'a str, i64, (Date, Date));
+    pub(crate) type Line<'a> = (
+        &'a str,
+        Kind,
+        Option<&'a str>,
+        &'a str,
+        &'a str,
+        i64,
+        (Date, Date),
+    );
 
     pub(crate) fn input_from(closed_through: Date, lines: &[Line<'_>]) -> AuditInput {
-        let entity = BookingEntity { member: "qingshen".into(), branch: "1".into() };
+        let entity = BookingEntity {
+            member: "qingshen".into(),
+            branch: "1".into(),
+        };
         let entry = |(number, line): (u64, &Line<'_>)| {
-            let (posting, kind, account, code, currency, credit_minor, (booked_on, value_on)) = *line;
+            let (posting, kind, account, code, currency, credit_minor, (booked_on, value_on)) =
+                *line;
             Entry {
                 number,
                 posting: posting.into(),

@@ -21,9 +21,18 @@ impl ExpectedBalances {
     }
 
     /// Adds to an expected balance and marks the code for reconciliation.
-    pub(crate) fn add(&mut self, entity: &BookingEntity, currency: Currency, code: &str, credit_minor: i128) {
+    pub(crate) fn add(
+        &mut self,
+        entity: &BookingEntity,
+        currency: Currency,
+        code: &str,
+        credit_minor: i128,
+    ) {
         self.codes.insert(code.to_owned());
-        *self.credits.entry((entity.clone(), currency, code.to_owned())).or_default() += credit_minor;
+        *self
+            .credits
+            .entry((entity.clone(), currency, code.to_owned()))
+            .or_default() += credit_minor;
     }
 
     /// True if the code is reconciled.
@@ -51,9 +60,16 @@ impl Turnover {
 
 pub(crate) fn audit(input: &AuditInput, expected: &ExpectedBalances, report: &mut Report) {
     let mut lines: BTreeMap<Line, Turnover> = BTreeMap::new();
-    let principals: BTreeSet<&str> =
-        input.accounts.iter().map(|account| account.principal.as_str()).collect();
-    for entry in input.entries.iter().filter(|entry| entry.booked_on <= input.closed_through) {
+    let principals: BTreeSet<&str> = input
+        .accounts
+        .iter()
+        .map(|account| account.principal.as_str())
+        .collect();
+    for entry in input
+        .entries
+        .iter()
+        .filter(|entry| entry.booked_on <= input.closed_through)
+    {
         let key = (entry.entity.clone(), entry.currency, entry.code.clone());
         let line = lines.entry(key).or_default();
         line.add(i128::from(entry.credit_minor));
@@ -67,19 +83,39 @@ pub(crate) fn audit(input: &AuditInput, expected: &ExpectedBalances, report: &mu
             lines.entry(line).or_default().add(credit);
         }
         // Intermember positions must be zero after daily settlement.
-        for (line, turnover) in lines.iter().filter(|((_, _, code), _)| *code == clearing.members) {
-            report.compare("members.open", line_label(line), turnover.credits - turnover.debits, 0);
+        for (line, turnover) in lines
+            .iter()
+            .filter(|((_, _, code), _)| *code == clearing.members)
+        {
+            report.compare(
+                "members.open",
+                line_label(line),
+                turnover.credits - turnover.debits,
+                0,
+            );
         }
     }
     report.coverage.lines = lines.len() as u64;
     check_trial_balance(input, &lines, report);
     let named = |line: &&Line| expected.codes.contains(&line.2);
-    let entities: BTreeSet<&Line> = lines.keys().filter(named).chain(expected.credits.keys()).collect();
+    let entities: BTreeSet<&Line> = lines
+        .keys()
+        .filter(named)
+        .chain(expected.credits.keys())
+        .collect();
     let unverifiable = unverifiable_lines(input);
-    for line in entities.into_iter().filter(|line| !unverifiable.contains(*line)) {
+    for line in entities
+        .into_iter()
+        .filter(|line| !unverifiable.contains(*line))
+    {
         let turnover = lines.get(line).copied().unwrap_or_default();
         let expected = expected.credits.get(line).copied().unwrap_or(0);
-        report.compare("ledger.agreements", line_label(line), turnover.credits - turnover.debits, expected);
+        report.compare(
+            "ledger.agreements",
+            line_label(line),
+            turnover.credits - turnover.debits,
+            expected,
+        );
     }
 }
 
@@ -87,9 +123,12 @@ pub(crate) fn audit(input: &AuditInput, expected: &ExpectedBalances, report: &mu
 fn unverifiable_lines(input: &AuditInput) -> BTreeSet<Line> {
     let mut unverifiable = BTreeSet::new();
     for account in &input.accounts {
-        let Product::UnknownTerms(codes) = &account.product else { continue };
+        let Product::UnknownTerms(codes) = &account.product else {
+            continue;
+        };
         let codes = codes.iter().chain([&account.principal]);
-        unverifiable.extend(codes.map(|code| (account.entity.clone(), account.currency, code.clone())));
+        unverifiable
+            .extend(codes.map(|code| (account.entity.clone(), account.currency, code.clone())));
     }
     unverifiable
 }
@@ -100,11 +139,15 @@ fn check_trial_balance(input: &AuditInput, lines: &BTreeMap<Line, Turnover>, rep
     let mut sums: BTreeMap<(&BookingEntity, Currency), i128> = BTreeMap::new();
     for row in &input.trial {
         let line = (row.entity.clone(), row.currency, row.code.clone());
-        let turnover = Turnover { debits: row.debits_minor, credits: row.credits_minor };
+        let turnover = Turnover {
+            debits: row.debits_minor,
+            credits: row.credits_minor,
+        };
         if reported.insert(line.clone(), turnover).is_some() {
             report.add("trial.twice", line_label(&line), "duplicate line");
         }
-        *sums.entry((&row.entity, row.currency)).or_default() += row.debits_minor - row.credits_minor;
+        *sums.entry((&row.entity, row.currency)).or_default() +=
+            row.debits_minor - row.credits_minor;
     }
     for ((entity, currency), difference) in sums {
         let at = format!("{}/{} {currency}", entity.member, entity.branch);
@@ -113,15 +156,31 @@ fn check_trial_balance(input: &AuditInput, lines: &BTreeMap<Line, Turnover>, rep
     for line in lines.keys().chain(reported.keys()).collect::<BTreeSet<_>>() {
         let of = |from: &BTreeMap<Line, Turnover>| from.get(line).copied().unwrap_or_default();
         let (actual, expected) = (of(&reported), of(lines));
-        let is_clearing = |clearing: &Clearing| line.2 == clearing.branches || line.2 == clearing.members;
+        let is_clearing =
+            |clearing: &Clearing| line.2 == clearing.branches || line.2 == clearing.members;
         if input.clearing.as_ref().is_some_and(is_clearing) {
             // Clearing positions are netted, so compare balances rather than turnover.
             let balance = |turnover: Turnover| turnover.credits - turnover.debits;
-            report.compare("trial.open", line_label(line), balance(actual), balance(expected));
+            report.compare(
+                "trial.open",
+                line_label(line),
+                balance(actual),
+                balance(expected),
+            );
             continue;
         }
-        report.compare("trial.debits", line_label(line), actual.debits, expected.debits);
-        report.compare("trial.credits", line_label(line), actual.credits, expected.credits);
+        report.compare(
+            "trial.debits",
+            line_label(line),
+            actual.debits,
+            expected.debits,
+        );
+        report.compare(
+            "trial.credits",
+            line_label(line),
+            actual.credits,
+            expected.credits,
+        );
     }
 }
 

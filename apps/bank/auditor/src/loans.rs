@@ -11,7 +11,8 @@ use crate::calendar::{adjust, days, days_between, months_later, next_day, settle
 use crate::deposits::{Rates, parse_rate};
 use crate::fraction::Fraction;
 use crate::input::{
-    Account, AuditInput, DayCount, Entry, FloatingTerms, Kind, Loan, Method, PrepaymentRecord, Product, Risk,
+    Account, AuditInput, DayCount, Entry, FloatingTerms, Kind, Loan, Method, PrepaymentRecord,
+    Product, Risk,
 };
 use crate::ledger::ExpectedBalances;
 use schedule::{PaymentRule, Period, Row, amortize, payment_rule, schedule};
@@ -19,37 +20,66 @@ use schedule::{PaymentRule, Period, Row, amortize, payment_rule, schedule};
 pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report: &mut Report) {
     let rates = Rates::new(input);
     let mut entries: HashMap<&str, Vec<&Entry>> = HashMap::new();
-    for entry in input.entries.iter().filter(|entry| entry.booked_on <= input.closed_through) {
+    for entry in input
+        .entries
+        .iter()
+        .filter(|entry| entry.booked_on <= input.closed_through)
+    {
         if let Some(account) = entry.account.as_deref() {
             entries.entry(account).or_default().push(entry);
         }
     }
     for account in &input.accounts {
-        let Product::Loan(loan) = &account.product else { continue };
+        let Product::Loan(loan) = &account.product else {
+            continue;
+        };
         if account.opened > input.closed_through {
             continue;
         }
         report.coverage.loans += 1;
-        let scheduled =
-            if loan.revolving.is_some() { Some(Vec::new()) } else { schedule(loan, account.opened) };
+        let scheduled = if loan.revolving.is_some() {
+            Some(Vec::new())
+        } else {
+            schedule(loan, account.opened)
+        };
         let Some(rows) = scheduled else {
-            report.add("loan.agreement", &account.account, "contract terms yield no valid schedule");
+            report.add(
+                "loan.agreement",
+                &account.account,
+                "contract terms yield no valid schedule",
+            );
             continue;
         };
-        let account_entries = entries.get(account.account.as_str()).map_or(&[][..], Vec::as_slice);
+        let account_entries = entries
+            .get(account.account.as_str())
+            .map_or(&[][..], Vec::as_slice);
         let mut replay = LoanReplay {
             input,
             account,
             loan,
             rates: &rates,
             rows,
-            disbursed: if loan.revolving.is_some() { 0 } else { loan.principal_minor.into() },
-            unbilled: UnbilledInterest { from: account.opened, sum: Fraction::zero() },
+            disbursed: if loan.revolving.is_some() {
+                0
+            } else {
+                loan.principal_minor.into()
+            },
+            unbilled: UnbilledInterest {
+                from: account.opened,
+                sum: Fraction::zero(),
+            },
             penalty: Fraction::zero(),
             paid: RepaymentTotals::default(),
         };
-        if replay.run(account_entries, input.closed_through, report).is_none() {
-            report.add("loan.agreement", &account.account, "invalid rate or penalty factor");
+        if replay
+            .run(account_entries, input.closed_through, report)
+            .is_none()
+        {
+            report.add(
+                "loan.agreement",
+                &account.account,
+                "invalid rate or penalty factor",
+            );
             continue;
         }
         replay.expect(input.closed_through, expected, report);
@@ -91,9 +121,12 @@ impl<'b> LoanReplay<'b> {
             return parse_rate(self.rates.on(day, &terms.rate)?);
         }
         let floating = self.loan.floating.as_ref();
-        match floating
-            .and_then(|floating| Some((floating, last_repricing(floating, self.account.opened, day)?)))
-        {
+        match floating.and_then(|floating| {
+            Some((
+                floating,
+                last_repricing(floating, self.account.opened, day)?,
+            ))
+        }) {
             Some((floating, taken)) => {
                 Some(parse_rate(self.rates.on(taken, &floating.rate)?)?.floor_at_zero())
             }
@@ -103,7 +136,11 @@ impl<'b> LoanReplay<'b> {
 
     /// Computes interest from the period start to `to`, using rates known on `as_of`.
     fn interest(&self, minor: i128, period: Period, to: Date, as_of: Date) -> Option<i128> {
-        let Period { from, due, interest_days } = period;
+        let Period {
+            from,
+            due,
+            interest_days,
+        } = period;
         let elapsed = |day: Date| match self.loan.days {
             _ if day >= due => interest_days,
             DayCount::Months => days_between(from, day).min(interest_days),
@@ -112,7 +149,9 @@ impl<'b> LoanReplay<'b> {
         let (mut day, mut sum) = (from, Fraction::zero());
         while day < to {
             let minor_days = minor * i128::from(elapsed(next_day(day)) - elapsed(day));
-            let earned = self.rate(day.min(as_of))?.scaled(minor_days, year(self.loan.days));
+            let earned = self
+                .rate(day.min(as_of))?
+                .scaled(minor_days, year(self.loan.days));
             sum = sum.plus(&earned).reduced();
             day = next_day(day);
         }
@@ -145,10 +184,19 @@ impl<'b> LoanReplay<'b> {
         if rate.equals(&self.rate(day.yesterday().ok()?)?) {
             return Some(());
         }
-        let later = self.rows.split_off(self.rows.iter().take_while(|row| row.is_past(day)).count());
-        let Some(remaining) = later.first().map(|row| row.opening) else { return Some(()) };
+        let later = self
+            .rows
+            .split_off(self.rows.iter().take_while(|row| row.is_past(day)).count());
+        let Some(remaining) = later.first().map(|row| row.opening) else {
+            return Some(());
+        };
         let periods: Vec<Period> = later.iter().map(|row| row.period).collect();
-        self.reschedule(remaining, &payment_rule(self.loan, &rate, remaining, &periods)?, &periods, day)
+        self.reschedule(
+            remaining,
+            &payment_rule(self.loan, &rate, remaining, &periods)?,
+            &periods,
+            day,
+        )
     }
 
     fn outstanding(&self) -> i128 {
@@ -158,9 +206,15 @@ impl<'b> LoanReplay<'b> {
     /// Accrues one day on the non-overdue revolving balance and issues the bill on billing days.
     fn bill(&mut self, day: Date) -> Option<()> {
         let loan: &'b Loan = self.loan;
-        let Some(terms) = &loan.revolving else { return Some(()) };
-        let overdue: i128 =
-            self.rows.iter().filter(|row| row.payable <= day).map(|row| row.principal_open).sum();
+        let Some(terms) = &loan.revolving else {
+            return Some(());
+        };
+        let overdue: i128 = self
+            .rows
+            .iter()
+            .filter(|row| row.payable <= day)
+            .map(|row| row.principal_open)
+            .sum();
         let from = self.unbilled.from;
         let interest_days = days(terms.days, from, next_day(day)) - days(terms.days, from, day);
         let minor_days = (self.outstanding() - overdue) * i128::from(interest_days);
@@ -171,8 +225,15 @@ impl<'b> LoanReplay<'b> {
             return Some(());
         }
         let interest = self.unbilled.sum.rounded();
-        let remaining = self.unbilled.sum.plus(&Fraction::new(-interest, 1)).reduced();
-        self.unbilled = UnbilledInterest { from: next_day(day), sum: remaining };
+        let remaining = self
+            .unbilled
+            .sum
+            .plus(&Fraction::new(-interest, 1))
+            .reduced();
+        self.unbilled = UnbilledInterest {
+            from: next_day(day),
+            sum: remaining,
+        };
         let mut due = next_day(day);
         while !settles(due, &months, terms.billed_on) {
             due = next_day(due);
@@ -181,7 +242,11 @@ impl<'b> LoanReplay<'b> {
         let free = self.outstanding() - billed;
         let share = Fraction::percent(&terms.minimum)?.scaled(free, 1).rounded();
         let principal = share.max(terms.minimum_minor.into()).min(free);
-        let period = Period { from: next_day(day), due, interest_days: 0 };
+        let period = Period {
+            from: next_day(day),
+            due,
+            interest_days: 0,
+        };
         self.rows.push(Row::new(period, free, principal, interest));
         Some(())
     }
@@ -194,13 +259,18 @@ impl<'b> LoanReplay<'b> {
         let mut draws: BTreeMap<Date, i128> = BTreeMap::new();
         for entry in entries {
             if entry.kind == Kind::Repayment {
-                *by_day.entry(entry.value_on).or_default().entry(&entry.code).or_default() +=
-                    i128::from(entry.credit_minor);
+                *by_day
+                    .entry(entry.value_on)
+                    .or_default()
+                    .entry(&entry.code)
+                    .or_default() += i128::from(entry.credit_minor);
             } else if self.loan.revolving.is_some() && entry.code == self.account.principal {
                 *draws.entry(entry.booked_on).or_default() -= i128::from(entry.credit_minor);
             }
         }
-        if let Some((day, _)) = by_day.iter().find(|(day, _)| !(self.account.opened..=through).contains(day))
+        if let Some((day, _)) = by_day
+            .iter()
+            .find(|(day, _)| !(self.account.opened..=through).contains(day))
         {
             report.add(
                 "loan.not_due",
@@ -215,7 +285,12 @@ impl<'b> LoanReplay<'b> {
             }
             self.adjust_due_dates(day);
             self.expire_grace(day);
-            for prepayment in self.loan.prepayments.iter().filter(|prepayment| prepayment.on == day) {
+            for prepayment in self
+                .loan
+                .prepayments
+                .iter()
+                .filter(|prepayment| prepayment.on == day)
+            {
                 self.prepay(prepayment)?;
             }
             for (code, minor) in by_day.remove(&day).unwrap_or_default() {
@@ -236,7 +311,11 @@ impl<'b> LoanReplay<'b> {
     /// Adjusts future due dates using the calendar effective on `day`.
     fn adjust_due_dates(&mut self, day: Date) {
         let (convention, calendars) = (self.loan.convention, &self.input.holidays);
-        for row in self.rows.iter_mut().filter(|row| row.is_open() && row.payable >= day) {
+        for row in self
+            .rows
+            .iter_mut()
+            .filter(|row| row.is_open() && row.payable >= day)
+        {
             row.payable = adjust(row.period.due, convention, calendars, day).max(day);
         }
     }
@@ -244,7 +323,10 @@ impl<'b> LoanReplay<'b> {
     /// Charges deferred penalty interest on instalments whose grace period has expired.
     fn expire_grace(&mut self, day: Date) {
         let grace = i64::from(self.loan.grace_days);
-        for row in self.rows.iter_mut().filter(|row| row.is_open() && days_between(row.payable, day) > grace)
+        for row in self
+            .rows
+            .iter_mut()
+            .filter(|row| row.is_open() && days_between(row.payable, day) > grace)
         {
             self.penalty = self.penalty.plus(&row.in_grace);
             row.in_grace = Fraction::zero();
@@ -253,8 +335,10 @@ impl<'b> LoanReplay<'b> {
 
     /// Makes the prepaid principal and its interest due immediately, and reschedules the rest.
     fn prepay(&mut self, prepayment: &PrepaymentRecord) -> Option<()> {
-        let at =
-            self.rows.iter().position(|row| (row.period.from..row.period.due).contains(&prepayment.on))?;
+        let at = self
+            .rows
+            .iter()
+            .position(|row| (row.period.from..row.period.due).contains(&prepayment.on))?;
         let later = self.rows.split_off(at);
         let current = later.first()?;
         let minor = i128::from(prepayment.minor);
@@ -267,15 +351,23 @@ impl<'b> LoanReplay<'b> {
         let instalments = match self.loan.method {
             // Recompute the instalment at a single rate.
             Method::EqualInstalments if prepayment.shorter => {
-                let whole = rate
-                    .scaled(current.opening * i128::from(current.period.interest_days), year(self.loan.days));
+                let whole = rate.scaled(
+                    current.opening * i128::from(current.period.interest_days),
+                    year(self.loan.days),
+                );
                 PaymentRule::Amount(current.principal + whole.rounded())
             }
-            Method::EqualPrincipal if prepayment.shorter => PaymentRule::Principal(current.principal),
+            Method::EqualPrincipal if prepayment.shorter => {
+                PaymentRule::Principal(current.principal)
+            }
             _ => payment_rule(self.loan, &rate, remaining, &periods)?,
         };
-        let repaid = Period { due: prepayment.on, ..current.period };
-        self.rows.push(Row::new(repaid, current.opening, minor, interest));
+        let repaid = Period {
+            due: prepayment.on,
+            ..current.period
+        };
+        self.rows
+            .push(Row::new(repaid, current.opening, minor, interest));
         self.reschedule(remaining, &instalments, &periods, as_of)
     }
 
@@ -283,7 +375,10 @@ impl<'b> LoanReplay<'b> {
         let mut remaining = minor;
         // Revolving credit may be repaid early and beyond the billed amount.
         let revolving = self.loan.revolving.is_some();
-        let due = self.rows.iter_mut().filter(|row| revolving || row.payable <= day);
+        let due = self
+            .rows
+            .iter_mut()
+            .filter(|row| revolving || row.payable <= day);
         if code == self.account.principal {
             self.paid.principal += minor;
             due.for_each(|row| allocate(&mut row.principal_open, &mut remaining));
@@ -311,11 +406,21 @@ impl<'b> LoanReplay<'b> {
                 row.in_grace = Fraction::zero();
                 continue;
             }
-            let interest_days = days(count, row.payable, next_day(day)) - days(count, row.payable, day);
-            let on = row.principal_open + if self.loan.penalty_compounds { row.interest_open } else { 0 };
+            let interest_days =
+                days(count, row.payable, next_day(day)) - days(count, row.payable, day);
+            let on = row.principal_open
+                + if self.loan.penalty_compounds {
+                    row.interest_open
+                } else {
+                    0
+                };
             let cost = rate.scaled(on * i128::from(interest_days), year(count));
             let counts = days_between(row.payable, day) > grace;
-            let sum = if counts { &mut self.penalty } else { &mut row.in_grace };
+            let sum = if counts {
+                &mut self.penalty
+            } else {
+                &mut row.in_grace
+            };
             *sum = sum.plus(&cost);
         }
     }
@@ -323,18 +428,36 @@ impl<'b> LoanReplay<'b> {
     /// Adds the loan's expected GL balances at the end of `day`.
     fn expect(&self, day: Date, expected: &mut ExpectedBalances, report: &mut Report) {
         // A written-off loan has no remaining balances.
-        if self.loan.written_off.is_some_and(|write_off_date| write_off_date <= day) {
-            let codes = [&self.loan.accrued, &self.loan.penalty_accrued, &self.loan.allowance];
+        if self
+            .loan
+            .written_off
+            .is_some_and(|write_off_date| write_off_date <= day)
+        {
+            let codes = [
+                &self.loan.accrued,
+                &self.loan.penalty_accrued,
+                &self.loan.allowance,
+            ];
             for code in codes.into_iter().chain([&self.account.principal]) {
                 expected.add(&self.account.entity, self.account.currency, code, 0);
             }
             return;
         }
         let Some(risk) = self.input.risk.iter().rfind(|risk| risk.from <= day) else {
-            return report.add("loan.agreement", &self.account.account, "no effective risk table");
+            return report.add(
+                "loan.agreement",
+                &self.account.account,
+                "no effective risk table",
+            );
         };
-        let overdue = self.rows.iter().filter(|row| row.payable < day && row.is_open());
-        let overdue = overdue.map(|row| days_between(row.payable, day)).max().unwrap_or(0);
+        let overdue = self
+            .rows
+            .iter()
+            .filter(|row| row.payable < day && row.is_open());
+        let overdue = overdue
+            .map(|row| days_between(row.payable, day))
+            .max()
+            .unwrap_or(0);
         let overdue = u32::try_from(overdue).unwrap_or(u32::MAX);
         let (mut interest, mut penalty) = (self.paid.interest, self.paid.penalty);
         if overdue <= risk.suspended_after_days {
@@ -350,7 +473,11 @@ impl<'b> LoanReplay<'b> {
         }
         let outstanding = self.outstanding();
         let Some(allowance) = provision(risk, overdue, outstanding) else {
-            return report.add("loan.agreement", &self.account.account, "invalid provision rate");
+            return report.add(
+                "loan.agreement",
+                &self.account.account,
+                "invalid provision rate",
+            );
         };
         let mut add = |code: &str, credit| {
             expected.add(&self.account.entity, self.account.currency, code, credit);
@@ -364,8 +491,16 @@ impl<'b> LoanReplay<'b> {
 
 /// Returns the provision for an amount `overdue` days past due; `None` if the rate is invalid.
 pub(crate) fn provision(risk: &Risk, overdue: u32, outstanding: i128) -> Option<i128> {
-    let class = risk.class_after_days.iter().filter(|after| overdue > **after).count();
-    Some(Fraction::percent(&risk.provision_rates[class])?.scaled(outstanding, 1).rounded())
+    let class = risk
+        .class_after_days
+        .iter()
+        .filter(|after| overdue > **after)
+        .count();
+    Some(
+        Fraction::percent(&risk.provision_rates[class])?
+            .scaled(outstanding, 1)
+            .rounded(),
+    )
 }
 
 /// Returns the last repricing date on or before `day`, if any.

@@ -14,7 +14,9 @@ use crate::loans::provision;
 const GRACE_DAYS: u32 = 7;
 
 pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report: &mut Report) {
-    let Some(code) = &input.overdraft_allowance else { return };
+    let Some(code) = &input.overdraft_allowance else {
+        return;
+    };
     expected.track(code);
     // Loans are provisioned separately.
     let is_loan = |account: &Account| match &account.product {
@@ -31,25 +33,39 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
     let mut movements: BTreeMap<&str, BTreeMap<Date, i128>> = BTreeMap::new();
     for entry in &input.entries {
         let day = entry.booked_on.max(entry.value_on);
-        let account = entry.account.as_deref().and_then(|account| deposits.get(account));
+        let account = entry
+            .account
+            .as_deref()
+            .and_then(|account| deposits.get(account));
         if let Some(account) = account.filter(|account| entry.code == account.principal)
             && day <= input.closed_through
         {
-            let of_day = movements.entry(&account.account).or_default().entry(day).or_default();
+            let of_day = movements
+                .entry(&account.account)
+                .or_default()
+                .entry(day)
+                .or_default();
             *of_day += i128::from(entry.credit_minor);
         }
     }
     for (number, movements) in movements {
-        let Some((since, owed)) = current_overdraft(&movements) else { continue };
+        let Some((since, owed)) = current_overdraft(&movements) else {
+            continue;
+        };
         report.coverage.overdrafts += 1;
         let days = u32::try_from(days_between(since, input.closed_through)).unwrap_or(u32::MAX);
         let late = if days > GRACE_DAYS { days } else { 0 };
-        let risk = input.risk.iter().rfind(|risk| risk.from <= input.closed_through);
+        let risk = input
+            .risk
+            .iter()
+            .rfind(|risk| risk.from <= input.closed_through);
         let Some(allowance) = risk.and_then(|risk| provision(risk, late, owed)) else {
             report.add("overdraft.class", number, "no effective provision rate");
             continue;
         };
-        let Account { entity, currency, .. } = deposits[number];
+        let Account {
+            entity, currency, ..
+        } = deposits[number];
         expected.add(entity, *currency, code, allowance);
     }
 }
@@ -81,8 +97,10 @@ mod tests {
             (&[(1, -100), (5, 100)], None),
             (&[(1, -100), (5, 100), (6, -7), (8, 2)], Some((6, 5))),
         ] {
-            let movements: BTreeMap<Date, i128> =
-                movements.iter().map(|(on, minor)| (day(*on), *minor)).collect();
+            let movements: BTreeMap<Date, i128> = movements
+                .iter()
+                .map(|(on, minor)| (day(*on), *minor))
+                .collect();
             assert_eq!(
                 current_overdraft(&movements),
                 expected.map(|(since, owed)| (day(since), owed)),

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Report;
-use crate::input::{AuditInput, ClearingOutcome, ClearingRecord, Entry, Interbank, Kind, PaymentDirection};
+use crate::input::{
+    AuditInput, ClearingOutcome, ClearingRecord, Entry, Interbank, Kind, PaymentDirection,
+};
 use crate::ledger::ExpectedBalances;
 
 /// Posted totals of one payment, positive for credit.
@@ -21,7 +23,11 @@ impl<'b> PaymentTotals<'b> {
         let minor = i128::from(entry.credit_minor);
         if entry.code == interbank.in_transit {
             self.in_transit += minor;
-            self.sent += if entry.kind == Kind::Payment { minor } else { 0 };
+            self.sent += if entry.kind == Kind::Payment {
+                minor
+            } else {
+                0
+            };
         } else if entry.code == interbank.nostro {
             self.nostro += minor;
         }
@@ -30,31 +36,49 @@ impl<'b> PaymentTotals<'b> {
 }
 
 pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report: &mut Report) {
-    let Some(interbank) = &input.interbank else { return };
+    let Some(interbank) = &input.interbank else {
+        return;
+    };
     // Only payments may post to these codes.
     expected.track(&interbank.in_transit);
     expected.track(&interbank.nostro);
     let mut totals: BTreeMap<&str, PaymentTotals<'_>> = BTreeMap::new();
     for entry in &input.entries {
-        let Some(payment) = entry.payment.as_deref() else { continue };
+        let Some(payment) = entry.payment.as_deref() else {
+            continue;
+        };
         totals.entry(payment).or_default().add(entry, interbank);
         let is_interbank = entry.code == interbank.in_transit || entry.code == interbank.nostro;
         if is_interbank && entry.booked_on <= input.closed_through {
-            expected.add(&entry.entity, entry.currency, &entry.code, entry.credit_minor.into());
+            expected.add(
+                &entry.entity,
+                entry.currency,
+                &entry.code,
+                entry.credit_minor.into(),
+            );
         }
     }
     report.coverage.payments = totals.len() as u64;
     for (payment, totals) in &totals {
         if totals.accounts.len() > 1 {
-            report.add("payment.account", payment, "refunded to a different account");
+            report.add(
+                "payment.account",
+                payment,
+                "refunded to a different account",
+            );
         }
     }
     for record in &interbank.records {
         let totals = totals.remove(record.payment.as_str());
         if totals.is_none()
-            && (record.direction, record.outcome) != (PaymentDirection::In, ClearingOutcome::Rejected)
+            && (record.direction, record.outcome)
+                != (PaymentDirection::In, ClearingOutcome::Rejected)
         {
-            report.add("payment.missing", &record.payment, "clearing record has no ledger entries");
+            report.add(
+                "payment.missing",
+                &record.payment,
+                "clearing record has no ledger entries",
+            );
             continue;
         }
         check_completed(record, &totals.unwrap_or_default(), report);
@@ -62,7 +86,11 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
     // Payments without a clearing record must be outbound and in transit.
     for (payment, totals) in totals {
         if totals.sent == 0 {
-            report.add("payment.unknown", payment, "the clearing system has no such payment");
+            report.add(
+                "payment.unknown",
+                payment,
+                "the clearing system has no such payment",
+            );
             continue;
         }
         report.compare("payment.under_way", payment, totals.in_transit, totals.sent);
@@ -80,6 +108,10 @@ fn check_completed(record: &ClearingRecord, totals: &PaymentTotals<'_>, report: 
     };
     report.compare("payment.under_way", &record.payment, totals.in_transit, 0);
     report.compare("payment.held", &record.payment, totals.nostro, nostro);
-    let sent = if record.direction == PaymentDirection::Out { minor } else { 0 };
+    let sent = if record.direction == PaymentDirection::Out {
+        minor
+    } else {
+        0
+    };
     report.compare("payment.sent", &record.payment, totals.sent, sent);
 }

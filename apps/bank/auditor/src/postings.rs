@@ -10,16 +10,25 @@ pub(crate) fn audit(input: &AuditInput, report: &mut Report) {
     report.coverage.entries = input.entries.len() as u64;
     check_postings(input, report);
     check_closed_days(input, report);
-    let accounts: HashMap<&str, &Account> =
-        input.accounts.iter().map(|account| (account.account.as_str(), account)).collect();
+    let accounts: HashMap<&str, &Account> = input
+        .accounts
+        .iter()
+        .map(|account| (account.account.as_str(), account))
+        .collect();
     if accounts.len() != input.accounts.len() {
         report.add("account.twice", "the list of accounts", "duplicate account");
     }
     let mut account_entries: HashMap<&str, Vec<&Entry>> = HashMap::new();
     for entry in &input.entries {
-        let Some(number) = entry.account.as_deref() else { continue };
+        let Some(number) = entry.account.as_deref() else {
+            continue;
+        };
         match accounts.get(number) {
-            None => report.add("entry.no_account", number, format!("referenced by entry {}", entry.number)),
+            None => report.add(
+                "entry.no_account",
+                number,
+                format!("referenced by entry {}", entry.number),
+            ),
             Some(account) => {
                 check_entry(account, entry, report);
                 if entry.code == account.principal {
@@ -53,23 +62,42 @@ fn check_postings(input: &AuditInput, report: &mut Report) {
             *sums.entry((entity, entry.currency)).or_default() += i128::from(entry.credit_minor);
         }
         for ((entity, currency), sum) in sums {
-            let entity =
-                entity.map(|entity| format!("{}/{} ", entity.member, entity.branch)).unwrap_or_default();
-            report.compare("posting.unbalanced", format!("{posting} ({entity}{currency})"), sum, 0);
+            let entity = entity
+                .map(|entity| format!("{}/{} ", entity.member, entity.branch))
+                .unwrap_or_default();
+            report.compare(
+                "posting.unbalanced",
+                format!("{posting} ({entity}{currency})"),
+                sum,
+                0,
+            );
         }
         let first = entries[0];
-        if entries.iter().any(|entry| entry.booked_on != first.booked_on || entry.kind != first.kind) {
-            report.add("posting.torn", posting, "entries differ in booking date or kind");
+        if entries
+            .iter()
+            .any(|entry| entry.booked_on != first.booked_on || entry.kind != first.kind)
+        {
+            report.add(
+                "posting.torn",
+                posting,
+                "entries differ in booking date or kind",
+            );
         }
     }
 }
 
 /// Checks that no entry was added to a closed day.
 fn check_closed_days(input: &AuditInput, report: &mut Report) {
-    let closings: BTreeMap<_, _> = input.closings.iter().map(|closing| (closing.day, closing)).collect();
+    let closings: BTreeMap<_, _> = input
+        .closings
+        .iter()
+        .map(|closing| (closing.day, closing))
+        .collect();
     for entry in &input.entries {
         let closing = closings.range(entry.booked_on..).next();
-        if let Some((day, closing)) = closing.filter(|(_, closing)| entry.number > closing.last_entry) {
+        if let Some((day, closing)) =
+            closing.filter(|(_, closing)| entry.number > closing.last_entry)
+        {
             let detail = format!(
                 "booked on {}, which was closed with {day} at entry {}",
                 entry.booked_on, closing.last_entry
@@ -86,9 +114,17 @@ fn check_entry(account: &Account, entry: &Entry, report: &mut Report) {
         report.add("entry.currency", entry.number, detail);
     }
     if entry.code == account.principal && entry.entity != account.entity {
-        report.add("entry.place", entry.number, format!("{} belongs to another entity", account.account));
+        report.add(
+            "entry.place",
+            entry.number,
+            format!("{} belongs to another entity", account.account),
+        );
     }
-    if entry.booked_on < account.opened || account.closed.is_some_and(|closed| entry.booked_on > closed) {
+    if entry.booked_on < account.opened
+        || account
+            .closed
+            .is_some_and(|closed| entry.booked_on > closed)
+    {
         let detail = format!("{} on {} was not open", account.account, entry.booked_on);
         report.add("entry.not_open", entry.number, detail);
     }
@@ -107,25 +143,36 @@ fn check_balances<'b>(
             report.add("balance.twice", &row.account, "duplicate balance");
         }
         if !accounts.contains_key(row.account.as_str()) {
-            report.add("balance.no_account", &row.account, "a balance without account");
+            report.add(
+                "balance.no_account",
+                &row.account,
+                "a balance without account",
+            );
         }
     }
     for account in &input.accounts {
         report.coverage.balances += 1;
-        let mut entries = account_entries.remove(account.account.as_str()).unwrap_or_default();
+        let mut entries = account_entries
+            .remove(account.account.as_str())
+            .unwrap_or_default();
         entries.sort_unstable_by_key(|entry| entry.number);
         let limited = !matches!(account.product, Product::Loan(_));
         let mut balance = 0_i128;
         for entry in entries {
             balance += i128::from(entry.credit_minor);
             if limited && entry.credit_minor < 0 && balance < i128::from(account.limit_minor) {
-                let detail = format!("{balance} after entry {}, limit {}", entry.number, account.limit_minor);
+                let detail = format!(
+                    "{balance} after entry {}, limit {}",
+                    entry.number, account.limit_minor
+                );
                 report.add("balance.below_limit", &account.account, detail);
             }
         }
         match reported.get(account.account.as_str()) {
             None => report.add("balance.missing", &account.account, "no reported balance"),
-            Some(actual) => report.compare("balance", &account.account, i128::from(*actual), balance),
+            Some(actual) => {
+                report.compare("balance", &account.account, i128::from(*actual), balance)
+            }
         }
         if account.closed.is_some() {
             report.compare("balance.closed", &account.account, balance, 0);

@@ -11,14 +11,20 @@ use crate::input::{Account, AuditInput, Conditions, DormancyPeriod, Entry, Kind}
 use crate::ledger::ExpectedBalances;
 
 pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report: &mut Report) {
-    let Some(receivables) = &input.receivables else { return };
+    let Some(receivables) = &input.receivables else {
+        return;
+    };
     expected.track(&receivables.code);
     let mut entries: HashMap<&str, Vec<&Entry>> = HashMap::new();
     for entry in &input.entries {
         match entry.account.as_deref() {
             Some(account) => entries.entry(account).or_default().push(entry),
             None if entry.code == receivables.code => {
-                report.add("receivable.no_account", entry.number, "entry has no debtor account");
+                report.add(
+                    "receivable.no_account",
+                    entry.number,
+                    "entry has no debtor account",
+                );
             }
             None => {}
         }
@@ -36,18 +42,39 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
             .filter(|entry| entry.code == account.principal || entry.code == receivables.code)
             .partition(|entry| entry.code == account.principal);
         let dormant = dormant.remove(account.account.as_str()).unwrap_or_default();
-        let debtor = Debtor { account, movements, debts, dormant, through: input.closed_through };
-        report.coverage.receivables +=
-            debtor.debts.iter().filter(|debt| debt.credit_minor < 0).count() as u64;
+        let debtor = Debtor {
+            account,
+            movements,
+            debts,
+            dormant,
+            through: input.closed_through,
+        };
+        report.coverage.receivables += debtor
+            .debts
+            .iter()
+            .filter(|debt| debt.credit_minor < 0)
+            .count() as u64;
         let charged = debtor.check_causes(report);
-        let conditions = conditions.get(account.account.as_str()).map_or(&[][..], Vec::as_slice);
+        let conditions = conditions
+            .get(account.account.as_str())
+            .map_or(&[][..], Vec::as_slice);
         let due = debtor.scheduled_fees(conditions, &charged);
         if let Some(first) = conditions.first().filter(|_| receivables.income_complete) {
-            expected.add(&account.entity, account.currency, &first.income, due.values().sum());
+            expected.add(
+                &account.entity,
+                account.currency,
+                &first.income,
+                due.values().sum(),
+            );
         }
         for day in charged.keys().chain(due.keys()).collect::<BTreeSet<_>>() {
             let of = |minors: &BTreeMap<Date, i128>| minors.get(day).copied().unwrap_or(0);
-            report.compare("receivable.fee", format!("{} on {day}", account.account), of(&charged), of(&due));
+            report.compare(
+                "receivable.fee",
+                format!("{} on {day}", account.account),
+                of(&charged),
+                of(&due),
+            );
         }
         debtor.check_collections(receivables.restricted.contains(&account.account), report);
         let owed = debtor.owed(debtor.through);
@@ -69,7 +96,9 @@ impl Debtor<'_> {
     /// Returns the receivable balance at the end of `day`.
     fn owed(&self, day: Date) -> i128 {
         let by_then = self.debts.iter().filter(|debt| debt.booked_on <= day);
-        -by_then.map(|debt| i128::from(debt.credit_minor)).sum::<i128>()
+        -by_then
+            .map(|debt| i128::from(debt.credit_minor))
+            .sum::<i128>()
     }
 
     /// Checks that each advance covers an interest or tax debit that follows it. Returns the other
@@ -77,7 +106,10 @@ impl Debtor<'_> {
     fn check_causes(&self, report: &mut Report) -> BTreeMap<Date, i128> {
         let mut charged = BTreeMap::new();
         for debt in self.debts.iter().filter(|debt| debt.credit_minor < 0) {
-            let advance = self.movements.iter().position(|entry| entry.posting == debt.posting);
+            let advance = self
+                .movements
+                .iter()
+                .position(|entry| entry.posting == debt.posting);
             let Some(advance) = advance else {
                 if debt.booked_on <= self.through {
                     *charged.entry(debt.booked_on).or_default() -= i128::from(debt.credit_minor);
@@ -89,7 +121,10 @@ impl Debtor<'_> {
                 .get(advance + 1)
                 .filter(|next| matches!(next.kind, Kind::Interest | Kind::Tax));
             if taken.is_none_or(|taken| taken.credit_minor > debt.credit_minor) {
-                let detail = format!("advance in entry {} has no matching interest debit", debt.number);
+                let detail = format!(
+                    "advance in entry {} has no matching interest debit",
+                    debt.number
+                );
                 report.add("receivable.reason", &self.account.account, detail);
             }
         }
@@ -104,14 +139,20 @@ impl Debtor<'_> {
     ) -> BTreeMap<Date, i128> {
         let mut due = BTreeMap::new();
         let mut day = self.account.opened;
-        let opening_minor = effective_on(conditions, day).map_or(0, |conditions| conditions.opening_minor);
+        let opening_minor =
+            effective_on(conditions, day).map_or(0, |conditions| conditions.opening_minor);
         if opening_minor != 0 && day <= self.through {
             due.insert(day, i128::from(opening_minor));
         }
-        while day <= self.through && conditions.iter().any(|conditions| conditions.month_minor != 0) {
-            let last =
-                next_day(day).month() != day.month() && self.account.closed.is_none_or(|closed| closed > day);
-            let month_minor = effective_on(conditions, day).map_or(0, |conditions| conditions.month_minor);
+        while day <= self.through
+            && conditions
+                .iter()
+                .any(|conditions| conditions.month_minor != 0)
+        {
+            let last = next_day(day).month() != day.month()
+                && self.account.closed.is_none_or(|closed| closed > day);
+            let month_minor =
+                effective_on(conditions, day).map_or(0, |conditions| conditions.month_minor);
             if last && month_minor != 0 && !self.is_dormant(day, charged.contains_key(&day)) {
                 *due.entry(day).or_default() += i128::from(month_minor);
             }
@@ -141,7 +182,11 @@ impl Debtor<'_> {
             let minor = i128::from(debt.credit_minor);
             owed -= minor;
             if owed < 0 {
-                report.add("receivable.taken", at, format!("entry {} exceeds the debt", debt.number));
+                report.add(
+                    "receivable.taken",
+                    at,
+                    format!("entry {} exceeds the debt", debt.number),
+                );
             }
             if minor > 0 {
                 *taken.entry(debt.booked_on).or_default() += minor;
@@ -149,7 +194,11 @@ impl Debtor<'_> {
                     .movements
                     .iter()
                     .filter(|entry| entry.number <= debt.number || entry.posting == debt.posting);
-                if by_then.map(|entry| i128::from(entry.credit_minor)).sum::<i128>() < 0 {
+                if by_then
+                    .map(|entry| i128::from(entry.credit_minor))
+                    .sum::<i128>()
+                    < 0
+                {
                     report.add(
                         "receivable.taken",
                         at,
@@ -158,7 +207,9 @@ impl Debtor<'_> {
                 }
             }
         }
-        let Some(first) = self.debts.first() else { return };
+        let Some(first) = self.debts.first() else {
+            return;
+        };
         let mut day = first.booked_on;
         while day < self.through && !restricted {
             let next = next_day(day);
@@ -176,15 +227,26 @@ impl Debtor<'_> {
     /// collections.
     fn collectible(&self, day: Date) -> i128 {
         let minor = |entry: &&&Entry| i128::from(entry.credit_minor);
-        let then = self.movements.iter().filter(|entry| entry.booked_on <= day && entry.value_on <= day);
+        let then = self
+            .movements
+            .iter()
+            .filter(|entry| entry.booked_on <= day && entry.value_on <= day);
         let mut minimum: i128 = then.map(|entry| minor(&entry)).sum();
-        let from = self.movements.iter().rposition(|entry| entry.booked_on <= day);
+        let from = self
+            .movements
+            .iter()
+            .rposition(|entry| entry.booked_on <= day);
         let mut balance = 0;
-        for (at, entry) in
-            self.movements.iter().enumerate().filter(|(_, entry)| entry.booked_on <= next_day(day))
+        for (at, entry) in self
+            .movements
+            .iter()
+            .enumerate()
+            .filter(|(_, entry)| entry.booked_on <= next_day(day))
         {
-            let collects =
-                self.debts.iter().any(|debt| debt.posting == entry.posting && debt.credit_minor > 0);
+            let collects = self
+                .debts
+                .iter()
+                .any(|debt| debt.posting == entry.posting && debt.credit_minor > 0);
             if entry.booked_on <= day || !collects {
                 balance += minor(&entry);
             }

@@ -28,12 +28,16 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
         }
     }
     for account in &input.accounts {
-        let Product::Time(deposit) = &account.product else { continue };
+        let Product::Time(deposit) = &account.product else {
+            continue;
+        };
         if account.opened > input.closed_through {
             continue;
         }
         report.coverage.time_deposits += 1;
-        let own = entries.get(account.account.as_str()).map_or(&[][..], Vec::as_slice);
+        let own = entries
+            .get(account.account.as_str())
+            .map_or(&[][..], Vec::as_slice);
         let mut replay = DepositReplay {
             input,
             account,
@@ -46,7 +50,11 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
             paid: BTreeMap::new(),
         };
         let Some(accrued) = replay.run(own, input.closed_through) else {
-            report.add("time_deposit.rate", &account.account, "missing or invalid rate");
+            report.add(
+                "time_deposit.rate",
+                &account.account,
+                "missing or invalid rate",
+            );
             continue;
         };
         replay.compare(own, accrued, input.closed_through, expected, report);
@@ -96,7 +104,8 @@ impl<'b> DepositReplay<'b> {
     fn run(&mut self, own: &[&Entry], through: Date) -> Option<i128> {
         let mut movements: BTreeMap<Date, Vec<&Entry>> = BTreeMap::new();
         let principal = |entry: &&&Entry| {
-            entry.code == self.account.principal && !matches!(entry.kind, Kind::Interest | Kind::Tax)
+            entry.code == self.account.principal
+                && !matches!(entry.kind, Kind::Interest | Kind::Tax)
         };
         for entry in own.iter().filter(principal) {
             movements.entry(entry.booked_on).or_default().push(entry);
@@ -148,9 +157,16 @@ impl<'b> DepositReplay<'b> {
             return Some(());
         }
         let rate = self.rate(self.start, &self.deposit.rate)?;
-        let earned = rate.scaled(self.principal * i128::from(self.interest_days(term, day)), YEAR);
+        let earned = rate.scaled(
+            self.principal * i128::from(self.interest_days(term, day)),
+            YEAR,
+        );
         let net = self.pay(day, &earned)?;
-        (self.principal, self.start) = if term.renews { (self.principal + net, day) } else { (0, day) };
+        (self.principal, self.start) = if term.renews {
+            (self.principal + net, day)
+        } else {
+            (0, day)
+        };
         Some(())
     }
 
@@ -167,11 +183,17 @@ impl<'b> DepositReplay<'b> {
     /// Applies the notice cancellations of `day` that follow an entry in `entries`.
     fn cancel_notices(&mut self, day: Date, entries: Range<u64>) {
         let cancelled = |notice: &&NoticeRecord| {
-            notice
-                .cancelled
-                .is_some_and(|cancelled| cancelled.on == day && entries.contains(&cancelled.after_entry))
+            notice.cancelled.is_some_and(|cancelled| {
+                cancelled.on == day && entries.contains(&cancelled.after_entry)
+            })
         };
-        self.lapsed.extend(self.deposit.notices.iter().filter(cancelled).map(forfeiture));
+        self.lapsed.extend(
+            self.deposit
+                .notices
+                .iter()
+                .filter(cancelled)
+                .map(forfeiture),
+        );
     }
 
     /// Returns the interest on a withdrawal.
@@ -188,8 +210,14 @@ impl<'b> DepositReplay<'b> {
             return Some(current.scaled(minor * i128::from(days_between(self.start, day)), YEAR));
         };
         let own = self.rate(day, &self.deposit.rate)?;
-        let is_active = |notice: &&NoticeRecord| notice.withdraws == day && notice.cancelled.is_none();
-        let notice = self.deposit.notices.iter().find(is_active).filter(|_| !self.exercised.contains(&day));
+        let is_active =
+            |notice: &&NoticeRecord| notice.withdraws == day && notice.cancelled.is_none();
+        let notice = self
+            .deposit
+            .notices
+            .iter()
+            .find(is_active)
+            .filter(|_| !self.exercised.contains(&day));
         let notified = notice.map_or(0, |notice| i128::from(notice.minor));
         let eligible =
             days_between(self.start, day) >= i64::from(notice_days) && minor >= i128::from(minimum);
@@ -203,7 +231,8 @@ impl<'b> DepositReplay<'b> {
         if let Some(notice) = notice {
             self.exercised.push(day);
             let rest = (notified - minor).min(self.principal - minor);
-            self.lapsed.push((notice.given, notice.withdraws, rest.max(0)));
+            self.lapsed
+                .push((notice.given, notice.withdraws, rest.max(0)));
         }
         let mut sum = Fraction::zero();
         for (rate, part) in [(own, agreed), (current, minor - agreed)] {
@@ -220,7 +249,9 @@ impl<'b> DepositReplay<'b> {
 
     /// Returns the forfeited days of a notice up to `day`.
     fn forfeited_days(&self, given: Date, to: Date, day: Date) -> i128 {
-        days_between(given.max(self.start), to.min(day)).max(0).into()
+        days_between(given.max(self.start), to.min(day))
+            .max(0)
+            .into()
     }
 
     /// Returns the interest accrued at the end of `day`, assuming contract terms are met.
@@ -228,14 +259,29 @@ impl<'b> DepositReplay<'b> {
         let next = next_day(day);
         if let Some(term) = &self.deposit.term {
             let rate = self.rate(self.start, &self.deposit.rate)?;
-            return Some(rate.scaled(self.principal * i128::from(self.interest_days(term, next)), YEAR));
+            return Some(rate.scaled(
+                self.principal * i128::from(self.interest_days(term, next)),
+                YEAR,
+            ));
         }
         let (notice_days, minimum) = self.deposit.notice_terms?;
-        let eligible =
-            days_between(self.start, next) >= i64::from(notice_days) && self.principal >= minimum.into();
-        let rate = self.rate(day, if eligible { &self.deposit.rate } else { &self.deposit.current })?;
+        let eligible = days_between(self.start, next) >= i64::from(notice_days)
+            && self.principal >= minimum.into();
+        let rate = self.rate(
+            day,
+            if eligible {
+                &self.deposit.rate
+            } else {
+                &self.deposit.current
+            },
+        )?;
         let mut minor_days = self.principal * i128::from(days_between(self.start, next));
-        for (given, to, amount) in self.lapsed.iter().copied().chain(self.expired_notices(next)) {
+        for (given, to, amount) in self
+            .lapsed
+            .iter()
+            .copied()
+            .chain(self.expired_notices(next))
+        {
             minor_days -= self.principal.min(amount) * self.forfeited_days(given, to, next);
         }
         Some(rate.scaled(minor_days, YEAR))
@@ -262,18 +308,30 @@ impl<'b> DepositReplay<'b> {
             }
         }
         let at = &self.account.account;
-        let days: std::collections::BTreeSet<Date> = actual.keys().chain(self.paid.keys()).copied().collect();
+        let days: std::collections::BTreeSet<Date> =
+            actual.keys().chain(self.paid.keys()).copied().collect();
         for day in days {
-            let of = |sums: &BTreeMap<Date, (i128, i128)>| sums.get(&day).copied().unwrap_or_default();
+            let of =
+                |sums: &BTreeMap<Date, (i128, i128)>| sums.get(&day).copied().unwrap_or_default();
             report.compare(
                 "time_deposit.interest",
                 format!("{at} on {day}"),
                 of(&actual).0,
                 of(&self.paid).0,
             );
-            report.compare("time_deposit.tax", format!("{at} on {day}"), of(&actual).1, of(&self.paid).1);
+            report.compare(
+                "time_deposit.tax",
+                format!("{at} on {day}"),
+                of(&actual).1,
+                of(&self.paid).1,
+            );
             owed += if day <= through { of(&self.paid).0 } else { 0 };
         }
-        expected.add(&self.account.entity, self.account.currency, &self.deposit.accrued, owed);
+        expected.add(
+            &self.account.entity,
+            self.account.currency,
+            &self.deposit.accrued,
+            owed,
+        );
     }
 }

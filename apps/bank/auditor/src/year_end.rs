@@ -22,7 +22,9 @@ fn has_ended(year: i16, closed_through: Date) -> bool {
 }
 
 pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report: &mut Report) {
-    let Some(retained) = &input.retained_profit else { return };
+    let Some(retained) = &input.retained_profit else {
+        return;
+    };
     // Expected and actual closing amounts by year, positive for credit.
     let mut required: BTreeMap<(i16, Line), i128> = BTreeMap::new();
     let mut closed: BTreeMap<(i16, Line), i128> = BTreeMap::new();
@@ -30,7 +32,9 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
         let (line, credit) = (line(entry), i128::from(entry.credit_minor));
         if entry.kind == Kind::YearEnd {
             let year = entry.value_on.year();
-            if next_day(entry.value_on).year() == year || entry.booked_on != next_day(entry.value_on) {
+            if next_day(entry.value_on).year() == year
+                || entry.booked_on != next_day(entry.value_on)
+            {
                 report.add(
                     "year.day",
                     entry.number,
@@ -50,7 +54,11 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
             *required.entry((year, line)).or_default() -= credit;
         }
     }
-    for key in required.keys().chain(closed.keys()).collect::<BTreeSet<_>>() {
+    for key in required
+        .keys()
+        .chain(closed.keys())
+        .collect::<BTreeSet<_>>()
+    {
         let of = |from: &BTreeMap<_, i128>| from.get(key).copied().unwrap_or(0);
         report.coverage.closed_results += 1;
         report.compare(
@@ -74,19 +82,62 @@ mod tests {
 
     /// Rent of 30, and fees of 100 of which 5 are earned in the new year, which is open.
     const ENTRIES: [TestLine<'_>; 9] = [
-        ("rent", Kind::Other, None, "660101", "CNY", -30, (date(2025, 3, 1), date(2025, 3, 1))),
-        ("rent", Kind::Other, None, "100101", "CNY", 30, (date(2025, 3, 1), date(2025, 3, 1))),
+        (
+            "rent",
+            Kind::Other,
+            None,
+            "660101",
+            "CNY",
+            -30,
+            (date(2025, 3, 1), date(2025, 3, 1)),
+        ),
+        (
+            "rent",
+            Kind::Other,
+            None,
+            "100101",
+            "CNY",
+            30,
+            (date(2025, 3, 1), date(2025, 3, 1)),
+        ),
         ("fee", Kind::Fee, None, "602101", "CNY", 95, (LAST, LAST)),
         ("fee", Kind::Fee, None, "100101", "CNY", -95, (LAST, LAST)),
         ("new", Kind::Fee, None, "602101", "CNY", 5, (NEXT, NEXT)),
         ("new", Kind::Fee, None, "100101", "CNY", -5, (NEXT, NEXT)),
-        ("end", Kind::YearEnd, None, "602101", "CNY", -95, (NEXT, LAST)),
-        ("end", Kind::YearEnd, None, "660101", "CNY", 30, (NEXT, LAST)),
-        ("end", Kind::YearEnd, None, "410401", "CNY", 65, (NEXT, LAST)),
+        (
+            "end",
+            Kind::YearEnd,
+            None,
+            "602101",
+            "CNY",
+            -95,
+            (NEXT, LAST),
+        ),
+        (
+            "end",
+            Kind::YearEnd,
+            None,
+            "660101",
+            "CNY",
+            30,
+            (NEXT, LAST),
+        ),
+        (
+            "end",
+            Kind::YearEnd,
+            None,
+            "410401",
+            "CNY",
+            65,
+            (NEXT, LAST),
+        ),
     ];
 
     fn audited(through: Date, entries: &[TestLine<'_>]) -> Report {
-        let input = AuditInput { retained_profit: Some("410401".into()), ..input_from(through, entries) };
+        let input = AuditInput {
+            retained_profit: Some("410401".into()),
+            ..input_from(through, entries)
+        };
         let mut report = Report::default();
         audit(&input, &mut ExpectedBalances::default(), &mut report);
         report
@@ -95,28 +146,62 @@ mod tests {
     #[test]
     fn checks_year_end_closing() {
         let report = audited(LAST, &ENTRIES);
-        assert!(report.is_clean() && report.coverage.closed_results == 3, "{report:#?}");
-        assert!(audited(date(2025, 12, 30), &ENTRIES[..6]).is_clean(), "it has not ended");
+        assert!(
+            report.is_clean() && report.coverage.closed_results == 3,
+            "{report:#?}"
+        );
+        assert!(
+            audited(date(2025, 12, 30), &ENTRIES[..6]).is_clean(),
+            "it has not ended"
+        );
         let changed = |change: fn(&mut Vec<TestLine<'_>>)| {
             let mut entries = ENTRIES.to_vec();
             change(&mut entries);
-            audited(LAST, &entries).counts.into_keys().collect::<Vec<_>>()
+            audited(LAST, &entries)
+                .counts
+                .into_keys()
+                .collect::<Vec<_>>()
         };
-        assert_eq!(changed(|entries| entries.truncate(6)), ["year.closed"], "not at all");
-        assert_eq!(changed(|entries| entries.extend_from_slice(&ENTRIES[6..])), ["year.closed"], "twice");
-        assert_eq!(changed(|entries| entries[2].5 += 1), ["year.closed"], "not all of it");
-        assert_eq!(changed(|entries| entries[8].4 = "USD"), ["year.closed"], "into another currency");
-        assert_eq!(changed(|entries| entries[7].6.0 = date(2026, 1, 2)), ["year.day"]);
+        assert_eq!(
+            changed(|entries| entries.truncate(6)),
+            ["year.closed"],
+            "not at all"
+        );
+        assert_eq!(
+            changed(|entries| entries.extend_from_slice(&ENTRIES[6..])),
+            ["year.closed"],
+            "twice"
+        );
+        assert_eq!(
+            changed(|entries| entries[2].5 += 1),
+            ["year.closed"],
+            "not all of it"
+        );
+        assert_eq!(
+            changed(|entries| entries[8].4 = "USD"),
+            ["year.closed"],
+            "into another currency"
+        );
+        assert_eq!(
+            changed(|entries| entries[7].6.0 = date(2026, 1, 2)),
+            ["year.day"]
+        );
     }
 
     #[test]
     fn closing_adjusts_expected_balances() {
-        let input = AuditInput { retained_profit: Some("410401".into()), ..input_from(NEXT, &ENTRIES) };
+        let input = AuditInput {
+            retained_profit: Some("410401".into()),
+            ..input_from(NEXT, &ENTRIES)
+        };
         let (entity, mut expected) = (input.entries[0].entity.clone(), ExpectedBalances::default());
         expected.add(&entity, crate::currency::Currency::CNY, "602101", 100);
         let mut report = Report::default();
         audit(&input, &mut expected, &mut report);
         crate::ledger::audit(&input, &expected, &mut report);
-        assert!(!report.counts.contains_key("ledger.agreements"), "{report:#?}");
+        assert!(
+            !report.counts.contains_key("ledger.agreements"),
+            "{report:#?}"
+        );
     }
 }

@@ -44,14 +44,18 @@ impl AccountNumber {
 
     /// The customer's slot.
     pub fn slot(self) -> Slot {
-        let slot = u16::try_from(self.0 / (SERIAL_LIMIT * 10)).ok().and_then(Slot::new);
+        let slot = u16::try_from(self.0 / (SERIAL_LIMIT * 10))
+            .ok()
+            .and_then(Slot::new);
         slot.unwrap_or_else(|| unreachable!("validated on construction"))
     }
 }
 
 /// ISO/IEC 7064 MOD 11,10 over the last `len` digits of `body`, leading zeros included.
 fn check_digit(body: u64, len: usize) -> u64 {
-    let digits = (0..len).rev().map(|at| body / 10_u64.pow(u32::try_from(at).unwrap_or(u32::MAX)) % 10);
+    let digits = (0..len)
+        .rev()
+        .map(|at| body / 10_u64.pow(u32::try_from(at).unwrap_or(u32::MAX)) % 10);
     mod11_10(digits.map(|digit| u8::try_from(digit).unwrap_or_default())).into()
 }
 
@@ -65,7 +69,9 @@ impl FromStr for AccountNumber {
         if check_digit(value / 10, LEN - 1) != value % 10 {
             return Err(AccountNumberError::CheckDigit);
         }
-        let slot = u16::try_from(value / (SERIAL_LIMIT * 10)).ok().and_then(Slot::new);
+        let slot = u16::try_from(value / (SERIAL_LIMIT * 10))
+            .ok()
+            .and_then(Slot::new);
         slot.map(|_| Self(value)).ok_or(AccountNumberError::Slot)
     }
 }

@@ -31,7 +31,9 @@ const CURRENCIES: &[(&str, u8)] = &[
 ];
 
 /// A supported ISO 4217 currency.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema,
+)]
 #[serde(try_from = "String", into = "String")]
 #[schema(value_type = String, example = "CNY", pattern = "^[A-Z]{3}$")]
 pub struct Currency(u8);
@@ -56,7 +58,9 @@ impl FromStr for Currency {
     fn from_str(code: &str) -> Result<Self, MoneyError> {
         let index = CURRENCIES.iter().position(|(known, _)| *known == code);
         let index = index.and_then(|i| u8::try_from(i).ok());
-        index.map(Self).ok_or_else(|| MoneyError::UnknownCurrency(code.chars().take(8).collect()))
+        index
+            .map(Self)
+            .ok_or_else(|| MoneyError::UnknownCurrency(code.chars().take(8).collect()))
     }
 }
 
@@ -119,14 +123,20 @@ impl Money {
     /// Sum; fails on overflow or on different currencies.
     pub fn checked_add(self, other: Self) -> Result<Self, MoneyError> {
         self.same_currency(other)?;
-        let minor = self.minor.checked_add(other.minor).ok_or(MoneyError::OutOfRange)?;
+        let minor = self
+            .minor
+            .checked_add(other.minor)
+            .ok_or(MoneyError::OutOfRange)?;
         Ok(Self::new(minor, self.currency))
     }
 
     /// Difference; fails on overflow or on different currencies.
     pub fn checked_sub(self, other: Self) -> Result<Self, MoneyError> {
         self.same_currency(other)?;
-        let minor = self.minor.checked_sub(other.minor).ok_or(MoneyError::OutOfRange)?;
+        let minor = self
+            .minor
+            .checked_sub(other.minor)
+            .ok_or(MoneyError::OutOfRange)?;
         Ok(Self::new(minor, self.currency))
     }
 
@@ -141,13 +151,17 @@ impl Money {
         currency: Currency,
         items: impl IntoIterator<Item = Self>,
     ) -> Result<Self, MoneyError> {
-        items.into_iter().try_fold(Self::zero(currency), Self::checked_add)
+        items
+            .into_iter()
+            .try_fold(Self::zero(currency), Self::checked_add)
     }
 
     /// Parses decimal text such as `10.50`. Excess decimals are rejected, never rounded.
     pub fn parse(text: &str, currency: Currency) -> Result<Self, MoneyError> {
         let malformed = || MoneyError::Malformed(text.chars().take(32).collect());
-        let (negative, digits) = text.strip_prefix('-').map_or((false, text), |rest| (true, rest));
+        let (negative, digits) = text
+            .strip_prefix('-')
+            .map_or((false, text), |rest| (true, rest));
         let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
         let decimals = usize::from(currency.decimals());
         let all_digits = |s: &str| s.bytes().all(|b| b.is_ascii_digit());
@@ -160,8 +174,13 @@ impl Money {
         {
             return Err(malformed());
         }
-        let text_minor = format!("{}{whole}{fraction:0<decimals$}", if negative { "-" } else { "" });
-        let minor = text_minor.parse::<i64>().map_err(|_| MoneyError::OutOfRange)?;
+        let text_minor = format!(
+            "{}{whole}{fraction:0<decimals$}",
+            if negative { "-" } else { "" }
+        );
+        let minor = text_minor
+            .parse::<i64>()
+            .map_err(|_| MoneyError::OutOfRange)?;
         Ok(Self::new(minor, currency))
     }
 
@@ -177,7 +196,11 @@ impl Money {
 impl fmt::Display for Money {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let decimals = usize::from(self.currency.decimals());
-        let digits = format!("{:0>width$}", self.minor.unsigned_abs(), width = decimals + 1);
+        let digits = format!(
+            "{:0>width$}",
+            self.minor.unsigned_abs(),
+            width = decimals + 1
+        );
         let (whole, fraction) = digits.split_at(digits.len() - decimals);
         let sign = if self.minor < 0 { "-" } else { "" };
         let dot = if decimals == 0 { "" } else { "." };
@@ -193,7 +216,9 @@ mod tests {
     fn decimals_match_the_auditor() {
         for &(code, decimals) in CURRENCIES {
             assert_eq!(
-                code.parse::<dujiang_bank_auditor::Currency>().unwrap().decimals(),
+                code.parse::<dujiang_bank_auditor::Currency>()
+                    .unwrap()
+                    .decimals(),
                 decimals,
                 "{code}"
             );
@@ -214,7 +239,19 @@ mod tests {
         }
         assert_eq!(Money::parse("10.5", Currency::CNY).unwrap().minor, 1050);
         assert_eq!(Money::parse("-0.01", Currency::CNY).unwrap().minor, -1);
-        for bad in ["", ".", "1.", ".5", "1.005", "1e3", "+1", "0x1", "1,0", "--1", "99999999999999999999"] {
+        for bad in [
+            "",
+            ".",
+            "1.",
+            ".5",
+            "1.005",
+            "1e3",
+            "+1",
+            "0x1",
+            "1,0",
+            "--1",
+            "99999999999999999999",
+        ] {
             assert!(Money::parse(bad, Currency::CNY).is_err(), "{bad}");
         }
     }
@@ -222,10 +259,19 @@ mod tests {
     #[test]
     fn overflow_and_mixed_currencies_are_rejected() {
         let most = Money::new(i64::MAX, Currency::CNY);
-        assert_eq!(most.checked_add(Money::new(1, Currency::CNY)), Err(MoneyError::OutOfRange));
-        assert_eq!(Money::new(i64::MIN, Currency::CNY).checked_neg(), Err(MoneyError::OutOfRange));
+        assert_eq!(
+            most.checked_add(Money::new(1, Currency::CNY)),
+            Err(MoneyError::OutOfRange)
+        );
+        assert_eq!(
+            Money::new(i64::MIN, Currency::CNY).checked_neg(),
+            Err(MoneyError::OutOfRange)
+        );
         let yen = Money::new(1, "JPY".parse().unwrap());
-        assert!(matches!(most.checked_sub(yen), Err(MoneyError::CurrencyMismatch(..))));
+        assert!(matches!(
+            most.checked_sub(yen),
+            Err(MoneyError::CurrencyMismatch(..))
+        ));
     }
 
     proptest! {

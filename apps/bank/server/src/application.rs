@@ -8,8 +8,8 @@ use dujiang_api::import::AliasTarget;
 use dujiang_bank_domain::AccountNumber;
 use dujiang_routing::slot_of;
 use dujiang_sdk::{
-    AliasQuery, Application, Claims, Code, Failure, Message, MessageOutcome, Migration, Transaction, Unit,
-    UnitContext,
+    AliasQuery, Application, Claims, Code, Failure, Message, MessageOutcome, Migration,
+    Transaction, Unit, UnitContext,
 };
 use jiff::civil::{Date, Time};
 use prometheus_client::registry::Registry;
@@ -79,7 +79,9 @@ impl Bank {
             )),
             cut_off: config.cut_off,
             end_of_day_metrics: Metrics::default(),
-            migrations: config.first_day.map_or(MIGRATIONS, |day| schema::migrations(MIGRATIONS, day)),
+            migrations: config
+                .first_day
+                .map_or(MIGRATIONS, |day| schema::migrations(MIGRATIONS, day)),
         }
     }
 }
@@ -99,7 +101,9 @@ impl Application for Bank {
     }
 
     fn unit_routes(&self) -> Router {
-        Router::from(router()).merge(imports::router()).with_state(Arc::clone(&self.api))
+        Router::from(router())
+            .merge(imports::router())
+            .with_state(Arc::clone(&self.api))
     }
 
     fn instance_routes(&self) -> Router {
@@ -107,13 +111,25 @@ impl Application for Bank {
     }
 
     fn openapi(&self) -> utoipa::openapi::OpenApi {
-        openapi::complete(router().into_openapi().merge_from(instance_router().into_openapi()))
+        openapi::complete(
+            router()
+                .into_openapi()
+                .merge_from(instance_router().into_openapi()),
+        )
     }
 
-    async fn receive(&self, tx: &Transaction, unit: &Unit, message: &Message) -> Result<(), Failure> {
+    async fn receive(
+        &self,
+        tx: &Transaction,
+        unit: &Unit,
+        message: &Message,
+    ) -> Result<(), Failure> {
         // After a split, a stale route can lead to the unit that has only an outdated copy of the account.
         if input::resolved_account(&message.to).is_ok_and(|to| !unit.owns(to.slot())) {
-            return Err(Failure::not_executed(Code::UnitMoved, "the account belongs to another unit"));
+            return Err(Failure::not_executed(
+                Code::UnitMoved,
+                "the account belongs to another unit",
+            ));
         }
         match message.kind.as_str() {
             CATALOG_MESSAGE => changes::receive(tx, message).await?,
@@ -176,7 +192,13 @@ impl Application for Bank {
         let end_of_day = runner::run(unit.clone(), self.cut_off, &self.end_of_day_metrics);
         let aggregation = gl_aggregation::run(unit.clone());
         let files = scheduled_files::run(unit.clone(), &self.api);
-        tokio::join!(end_of_day, aggregation, files, hold_expiry::expire(unit.clone()), clearing);
+        tokio::join!(
+            end_of_day,
+            aggregation,
+            files,
+            hold_expiry::expire(unit.clone()),
+            clearing
+        );
     }
 
     fn register(&self, metrics: &mut Registry) {

@@ -40,7 +40,9 @@ pub use clearing::iso20022::BankIdentity;
 pub use clearing::simulated::SimulatedClearing;
 pub use common::input::{AMOUNT_MINOR_MAX, BALANCE_MINOR_MAX};
 pub use jobs::gl_aggregation::aggregate_entries;
-pub use journal::verify::{JournalLine, JournalVerifier, journal_checkpoint, journal_lines, journal_name};
+pub use journal::verify::{
+    JournalLine, JournalVerifier, journal_checkpoint, journal_lines, journal_name,
+};
 pub use ledger::internal_accounts::{BANK, CASH, CLEARING, IN_TRANSIT, NOSTRO};
 pub use ledger::posting::{PostingKind, PostingState};
 pub use seed::runner::seed;

@@ -76,7 +76,12 @@ struct Args {
     #[arg(long)]
     require_kyc: bool,
     /// The lengths of the legacy account and card numbers that request bodies and payment messages may contain
-    #[arg(long, value_name = "DIGITS", value_delimiter = ',', default_value = "16,19")]
+    #[arg(
+        long,
+        value_name = "DIGITS",
+        value_delimiter = ',',
+        default_value = "16,19"
+    )]
     legacy_number_lengths: Vec<usize>,
 }
 
@@ -92,7 +97,10 @@ impl Args {
         let system = match self.clearing? {
             ClearingAdapter::Simulated => Arc::new(SimulatedClearing::default()),
         };
-        Some(ClearingConfig { code: self.bank_code.clone()?, system })
+        Some(ClearingConfig {
+            code: self.bank_code.clone()?,
+            system,
+        })
     }
 }
 
@@ -102,9 +110,13 @@ const WORKER_THREADS: usize = 2;
 fn main() -> ExitCode {
     let cli = Cli::parse();
     log_to_stderr();
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(WORKER_THREADS).enable_all().build();
-    let result = runtime.map_err(Into::into).and_then(|runtime| runtime.block_on(run(cli)));
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(WORKER_THREADS)
+        .enable_all()
+        .build();
+    let result = runtime
+        .map_err(Into::into)
+        .and_then(|runtime| runtime.block_on(run(cli)));
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -127,12 +139,33 @@ async fn run(cli: Cli) -> Result<(), Box<dyn std::error::Error>> {
 async fn serve(args: Args) -> Result<(), Box<dyn std::error::Error>> {
     let shutdown = dujiang_sdk::shutdown_signal()?;
     let clearing = args.clearing_config();
-    let options =
-        Options { listen: args.listen, units: args.units, secret: args.secret, identity: args.identity };
-    let Args { cut_off, first_day, require_kyc, legacy_number_lengths, bank_code, bic, .. } = args;
-    let identity = BankIdentity { code: bank_code, bic };
-    let bank =
-        Bank::new(BankConfig { cut_off, first_day, identity, clearing, require_kyc, legacy_number_lengths });
+    let options = Options {
+        listen: args.listen,
+        units: args.units,
+        secret: args.secret,
+        identity: args.identity,
+    };
+    let Args {
+        cut_off,
+        first_day,
+        require_kyc,
+        legacy_number_lengths,
+        bank_code,
+        bic,
+        ..
+    } = args;
+    let identity = BankIdentity {
+        code: bank_code,
+        bic,
+    };
+    let bank = Bank::new(BankConfig {
+        cut_off,
+        first_day,
+        identity,
+        clearing,
+        require_kyc,
+        legacy_number_lengths,
+    });
     let server = Server::bind(bank, &options).await?;
     tracing::info!(address = %server.address(), "listening");
     server

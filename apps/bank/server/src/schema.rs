@@ -5,19 +5,51 @@ use jiff::civil::Date;
 
 /// The baseline schema. Applied migrations are checksummed: add a new file instead of editing one.
 pub(crate) const MIGRATIONS: &[Migration] = &[
-    Migration { component: "bank", version: 1, sql: include_str!("../migrations/001_customers.sql") },
-    Migration { component: "bank", version: 2, sql: include_str!("../migrations/002_ledger.sql") },
-    Migration { component: "bank", version: 3, sql: include_str!("../migrations/003_payments.sql") },
-    Migration { component: "bank", version: 4, sql: include_str!("../migrations/004_catalog.sql") },
+    Migration {
+        component: "bank",
+        version: 1,
+        sql: include_str!("../migrations/001_customers.sql"),
+    },
+    Migration {
+        component: "bank",
+        version: 2,
+        sql: include_str!("../migrations/002_ledger.sql"),
+    },
+    Migration {
+        component: "bank",
+        version: 3,
+        sql: include_str!("../migrations/003_payments.sql"),
+    },
+    Migration {
+        component: "bank",
+        version: 4,
+        sql: include_str!("../migrations/004_catalog.sql"),
+    },
     Migration {
         component: "bank",
         version: 5,
         sql: include_str!("../migrations/005_deposits_and_loans.sql"),
     },
-    Migration { component: "bank", version: 6, sql: include_str!("../migrations/006_general_ledger.sql") },
-    Migration { component: "bank", version: 7, sql: include_str!("../migrations/007_controls.sql") },
-    Migration { component: "bank", version: 8, sql: include_str!("../migrations/008_splits.sql") },
-    Migration { component: "bank", version: 9, sql: include_str!("../migrations/009_imports.sql") },
+    Migration {
+        component: "bank",
+        version: 6,
+        sql: include_str!("../migrations/006_general_ledger.sql"),
+    },
+    Migration {
+        component: "bank",
+        version: 7,
+        sql: include_str!("../migrations/007_controls.sql"),
+    },
+    Migration {
+        component: "bank",
+        version: 8,
+        sql: include_str!("../migrations/008_splits.sql"),
+    },
+    Migration {
+        component: "bank",
+        version: 9,
+        sql: include_str!("../migrations/009_imports.sql"),
+    },
 ];
 
 /// Appends a migration that sets a new unit's first business day, for conversions from another system and for
@@ -32,6 +64,10 @@ pub(crate) fn migrations(schema: &[Migration], day: Date) -> &'static [Migration
     // The text depends on the day, so each day needs its own version to pass the checksum. Only the first has effect.
     let version = i32::from(day.year()) * 1_000 + i32::from(day.day_of_year());
     // Migrations are static; this leaks once per process.
-    let step = Migration { component: "bank-first-day", version, sql: sql.leak() };
+    let step = Migration {
+        component: "bank-first-day",
+        version,
+        sql: sql.leak(),
+    };
     [schema, &[step]].concat().leak()
 }

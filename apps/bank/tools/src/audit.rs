@@ -40,9 +40,16 @@ struct Coverage {
 pub async fn run(environment: &Environment, homes: &BTreeSet<&DcId>) -> Findings {
     let (mut audits, mut error) = (BTreeMap::new(), String::new());
     let missing = |audits: &BTreeMap<String, UnitAudit>| {
-        let is_audited =
-            |unit: &&UnitId| audits.keys().any(|family| family.split('+').any(|name| name == unit.as_str()));
-        environment.units.keys().filter(|unit| !is_audited(unit)).collect::<Vec<_>>()
+        let is_audited = |unit: &&UnitId| {
+            audits
+                .keys()
+                .any(|family| family.split('+').any(|name| name == unit.as_str()))
+        };
+        environment
+            .units
+            .keys()
+            .filter(|unit| !is_audited(unit))
+            .collect::<Vec<_>>()
     };
     for _ in 0..ATTEMPTS {
         match audit(environment, homes).await {
@@ -56,8 +63,10 @@ pub async fn run(environment: &Environment, homes: &BTreeSet<&DcId>) -> Findings
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
-    let mut violations: Vec<_> =
-        missing(&audits).iter().map(|unit| format!("{unit} was not audited: {error}")).collect();
+    let mut violations: Vec<_> = missing(&audits)
+        .iter()
+        .map(|unit| format!("{unit} was not audited: {error}"))
+        .collect();
     for (units, audit) in &audits {
         violations.extend(
             audit
@@ -67,10 +76,22 @@ pub async fn run(environment: &Environment, homes: &BTreeSet<&DcId>) -> Findings
         );
     }
     let measurements = vec![
-        count("entries audited", audits.values().map(|audit| audit.coverage.entries).sum(), "entries"),
-        count("deposits audited", audits.values().map(|audit| audit.coverage.deposits).sum(), "accounts"),
+        count(
+            "entries audited",
+            audits.values().map(|audit| audit.coverage.entries).sum(),
+            "entries",
+        ),
+        count(
+            "deposits audited",
+            audits.values().map(|audit| audit.coverage.deposits).sum(),
+            "accounts",
+        ),
     ];
-    Findings { violations, measurements, ..Findings::default() }
+    Findings {
+        violations,
+        measurements,
+        ..Findings::default()
+    }
 }
 
 /// The audits by family of units, and the auditor's error messages.
@@ -102,8 +123,14 @@ fn connection_files(
 ) -> io::Result<[(&'static str, PathBuf); 3]> {
     let (mut units, mut passwords, mut identity) = (Vec::new(), BTreeMap::new(), PathBuf::new());
     for (name, unit) in &environment.units {
-        let Some(ReplicaEndpoint { host, port, database, user, password, certificate }) =
-            unit.replicas.get(dc)
+        let Some(ReplicaEndpoint {
+            host,
+            port,
+            database,
+            user,
+            password,
+            certificate,
+        }) = unit.replicas.get(dc)
         else {
             continue;
         };
@@ -118,5 +145,9 @@ fn connection_files(
     files::write_json(&units_file, &json!({"dc": dc, "mesh": "", "units": units}))?;
     let keys = json!({"passwords": passwords, "message_key": ""}).to_string();
     files::write_durably(&keyring, keys.as_bytes(), files::MODE_SECRET)?;
-    Ok([("--units", units_file), ("--secret", keyring), ("--identity", identity)])
+    Ok([
+        ("--units", units_file),
+        ("--secret", keyring),
+        ("--identity", identity),
+    ])
 }

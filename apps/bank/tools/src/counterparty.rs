@@ -61,7 +61,10 @@ mod tests {
             ("6222-5", ExpectedOutcome::Rejected),
             ("6222-8", ExpectedOutcome::Settled),
             ("6222-9", ExpectedOutcome::NoResponse),
-            ("back-000010000000000019", ExpectedOutcome::PaidBack("000010000000000019")),
+            (
+                "back-000010000000000019",
+                ExpectedOutcome::PaidBack("000010000000000019"),
+            ),
         ] {
             assert_eq!(expected_outcome(account), outcome);
             assert_eq!(account_of(&format!("{CODE}/{account}")), Some(account));

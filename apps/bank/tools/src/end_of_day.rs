@@ -68,19 +68,30 @@ impl CutOff {
             if !primary.is_initialized().await? {
                 continue;
             }
-            let day = primary.value("the open day", "SELECT day FROM business_day", &[]).await?;
+            let day = primary
+                .value("the open day", "SELECT day FROM business_day", &[])
+                .await?;
             // Any account number in the unit's slots routes to the unit.
             let account = AccountNumber::new(primary.slots[0].first, 0)
                 .map(|number| number.to_string())
                 .unwrap_or_default();
 
             // Whatever refuses the hold also refuses the cut-off, which is reported.
-            let hold = Request::ClosingHold { account: account.clone(), seconds: HOLD_S };
-            client.perform(&Uuid::new_v4().to_string(), 0, &hold).await?;
+            let hold = Request::ClosingHold {
+                account: account.clone(),
+                seconds: HOLD_S,
+            };
+            client
+                .perform(&Uuid::new_v4().to_string(), 0, &hold)
+                .await?;
             holds.push((client.clone(), account.clone()));
 
             let state = match client
-                .perform(&Uuid::new_v4().to_string(), 0, &Request::CutOff { account, day })
+                .perform(
+                    &Uuid::new_v4().to_string(),
+                    0,
+                    &Request::CutOff { account, day },
+                )
                 .await?
             {
                 Outcome::Acknowledged(_) => Day::Open(day),
@@ -99,16 +110,30 @@ impl CutOff {
             };
             days.insert(primary.unit.clone(), state);
         }
-        Ok(Self { sources, days, primaries, holds, releases: JoinSet::new() })
+        Ok(Self {
+            sources,
+            days,
+            primaries,
+            holds,
+            releases: JoinSet::new(),
+        })
     }
 
     /// Waits until every standby has the cut-offs, so that they survive a forced promotion.
     pub(crate) async fn wait_replicated(&self) -> Result<(), Failure> {
         let deadline = Instant::now() + REPLICATION_TIMEOUT;
         for primary in &self.primaries {
-            let lsn: String =
-                primary.value("the WAL position", "SELECT pg_current_wal_flush_lsn()::text", &[]).await?;
-            while !primary.value::<bool>("the replication state", IS_REPLICATED, &[&lsn]).await? {
+            let lsn: String = primary
+                .value(
+                    "the WAL position",
+                    "SELECT pg_current_wal_flush_lsn()::text",
+                    &[],
+                )
+                .await?;
+            while !primary
+                .value::<bool>("the replication state", IS_REPLICATED, &[&lsn])
+                .await?
+            {
                 if Instant::now() >= deadline {
                     return Err(Failure::failed(format!(
                         "the cut-off of {} was not replicated in time",
@@ -127,7 +152,10 @@ impl CutOff {
         for (client, account) in self.holds.drain(..) {
             self.releases.spawn(async move {
                 // A hold that cannot be lifted expires.
-                let lift = Request::ClosingHold { account, seconds: 0 };
+                let lift = Request::ClosingHold {
+                    account,
+                    seconds: 0,
+                };
                 drop(client.perform(&Uuid::new_v4().to_string(), 0, &lift).await);
             });
         }
@@ -137,7 +165,8 @@ impl CutOff {
     pub async fn wait_closed(mut self) -> BTreeMap<UnitId, Day> {
         self.release();
         let deadline = Instant::now() + CLOSING_TIMEOUT;
-        while self.days.values().any(|day| matches!(day, Day::Open(_))) && Instant::now() < deadline {
+        while self.days.values().any(|day| matches!(day, Day::Open(_))) && Instant::now() < deadline
+        {
             if let Err(failure) = self.refresh().await {
                 eprintln!("waiting for the business days to close: {failure}");
             }
@@ -149,9 +178,11 @@ impl CutOff {
     async fn refresh(&mut self) -> Result<(), Failure> {
         for primary in primaries(&self.sources).await?.0 {
             if let Some(Day::Open(day)) = self.days.get(&primary.unit)
-                && let Some(interest_minor) = primary.value("the closed days", INTEREST, &[day]).await?
+                && let Some(interest_minor) =
+                    primary.value("the closed days", INTEREST, &[day]).await?
             {
-                self.days.insert(primary.unit, Day::Closed { interest_minor });
+                self.days
+                    .insert(primary.unit, Day::Closed { interest_minor });
             }
         }
         Ok(())
@@ -167,15 +198,21 @@ pub(crate) fn findings(days: &BTreeMap<UnitId, Day>) -> Findings {
                 (closed, interest) = (closed + 1, interest + interest_minor.unsigned_abs());
             }
             Day::Open(day) => {
-                findings.violations.push(format!("{unit}: {day} was cut off and is not closed"));
+                findings
+                    .violations
+                    .push(format!("{unit}: {day} was cut off and is not closed"));
             }
             Day::Rejected(code) => {
-                findings.notes.push(format!("{unit}: the business day was not cut off ({code})"));
+                findings
+                    .notes
+                    .push(format!("{unit}: the business day was not cut off ({code})"));
             }
         }
     }
-    findings.measurements =
-        vec![count("business days closed", closed, "days"), count("interest paid", interest, "minor units")];
+    findings.measurements = vec![
+        count("business days closed", closed, "days"),
+        count("interest paid", interest, "minor units"),
+    ];
     findings
 }
 
@@ -192,9 +229,22 @@ mod tests {
             Day::Open(jiff::civil::date(2025, 9, 20)),
             Day::Rejected("code".to_owned()),
         ];
-        let findings =
-            findings(&(1..).map(|number| UnitId::new(format!("unit-{number}")).unwrap()).zip(days).collect());
-        assert!(findings.measurements.iter().map(|measurement| measurement.value).eq([2.0, 12.0]));
-        assert_eq!(findings.violations, ["unit-3: 2025-09-20 was cut off and is not closed"]);
+        let findings = findings(
+            &(1..)
+                .map(|number| UnitId::new(format!("unit-{number}")).unwrap())
+                .zip(days)
+                .collect(),
+        );
+        assert!(
+            findings
+                .measurements
+                .iter()
+                .map(|measurement| measurement.value)
+                .eq([2.0, 12.0])
+        );
+        assert_eq!(
+            findings.violations,
+            ["unit-3: 2025-09-20 was cut off and is not closed"]
+        );
     }
 }

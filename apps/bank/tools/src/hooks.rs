@@ -46,11 +46,29 @@ impl Hook {
 
 async fn run_workload() -> Result<Findings, Failure> {
     let out_of_order = || Failure::usage("`start` must be sent first, and only once");
-    let WorkloadRequest::Start(spec) = receive().await? else { return Err(out_of_order()) };
-    let WorkloadSpec { environment, journal, run, rate, keys, seed, lossy } = *spec;
-    let options = Options { run, ..Options::new(environment, journal, rate, seed) };
+    let WorkloadRequest::Start(spec) = receive().await? else {
+        return Err(out_of_order());
+    };
+    let WorkloadSpec {
+        environment,
+        journal,
+        run,
+        rate,
+        keys,
+        seed,
+        lossy,
+    } = *spec;
+    let options = Options {
+        run,
+        ..Options::new(environment, journal, rate, seed)
+    };
     // Losing one leg of a cross-unit transfer would be a violation until its correction is posted.
-    let load = workload::start(&options, keys, if lossy { Mix::PAYMENTS } else { Mix::default() }).await?;
+    let load = workload::start(
+        &options,
+        keys,
+        if lossy { Mix::PAYMENTS } else { Mix::default() },
+    )
+    .await?;
     let mut cut_off = CutOff::default();
     loop {
         respond(&json!({}))?;
@@ -67,24 +85,58 @@ async fn run_workload() -> Result<Findings, Failure> {
         }
     }
     let findings = end_of_day::findings(&cut_off.wait_closed().await);
-    Ok(Findings { not_started: load.stop().await?.not_started, ..findings })
+    Ok(Findings {
+        not_started: load.stop().await?.not_started,
+        ..findings
+    })
 }
 
-async fn check(CheckRequest { environment, journal, lost }: CheckRequest) -> Result<Findings, Failure> {
-    let options = verify::Options { lost, ..verify::Options::default() };
+async fn check(
+    CheckRequest {
+        environment,
+        journal,
+        lost,
+    }: CheckRequest,
+) -> Result<Findings, Failure> {
+    let options = verify::Options {
+        lost,
+        ..verify::Options::default()
+    };
     let journal = journal.as_deref().map(Journal::read).transpose()?;
-    let report = verify::verify(&UnitSource::all(&environment), journal.as_ref(), options, |_| {}).await?;
-    let mut audit = audit::run(&environment, &report.units.values().map(|unit| &unit.dc).collect()).await;
+    let report = verify::verify(
+        &UnitSource::all(&environment),
+        journal.as_ref(),
+        options,
+        |_| {},
+    )
+    .await?;
+    let mut audit = audit::run(
+        &environment,
+        &report.units.values().map(|unit| &unit.dc).collect(),
+    )
+    .await;
     if report.backlog > 0 {
         // A drill, which has a journal, has stopped its load and must leave no backlog.
-        let findings = if journal.is_some() { &mut audit.violations } else { &mut audit.notes };
-        findings.push(format!("backlog: {} recent payments are still in transit", report.backlog));
+        let findings = if journal.is_some() {
+            &mut audit.violations
+        } else {
+            &mut audit.notes
+        };
+        findings.push(format!(
+            "backlog: {} recent payments are still in transit",
+            report.backlog
+        ));
     }
     let counts = report.journal.unwrap_or_default();
     let unknown = counts.unknown_done + counts.unknown_not_done;
     Ok(Findings {
         violation_count: report.violation_count + audit.violations.len() as u64,
-        violations: report.violations.iter().map(ToString::to_string).chain(audit.violations).collect(),
+        violations: report
+            .violations
+            .iter()
+            .map(ToString::to_string)
+            .chain(audit.violations)
+            .collect(),
         writes: WriteCounts {
             acknowledged: counts.acknowledged,
             rejected: counts.rejected,
@@ -97,9 +149,17 @@ async fn check(CheckRequest { environment, journal, lost }: CheckRequest) -> Res
 
 async fn receive<T: DeserializeOwned + Send + 'static>() -> Result<T, Failure> {
     let read = || -> io::Result<T> {
-        Ok(serde_json::from_str(&io::stdin().lines().next().ok_or(io::ErrorKind::UnexpectedEof)??)?)
+        Ok(serde_json::from_str(
+            &io::stdin()
+                .lines()
+                .next()
+                .ok_or(io::ErrorKind::UnexpectedEof)??,
+        )?)
     };
-    let request = tokio::task::spawn_blocking(read).await.map_err(io::Error::from).flatten();
+    let request = tokio::task::spawn_blocking(read)
+        .await
+        .map_err(io::Error::from)
+        .flatten();
     request.map_err(|e| Failure::because("cannot read the request", &e))
 }
 

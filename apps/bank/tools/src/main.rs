@@ -117,7 +117,14 @@ async fn main() -> ExitCode {
         Command::Load(args) => cli.load(args).await,
         Command::Verify(args) => cli.verify(args).await,
         Command::Saturate(args) => {
-            async { print(&saturate::run(args, &cli.environment().await?).await?.to_string()) }.await
+            async {
+                print(
+                    &saturate::run(args, &cli.environment().await?)
+                        .await?
+                        .to_string(),
+                )
+            }
+            .await
         }
         Command::Hook { hook } => hook.serve().await,
     };
@@ -138,9 +145,14 @@ impl Cli {
                 &self.application,
             );
         };
-        let client =
-            Client::new(&self.control, &Identity::from_file(file).map_err(Failure::file("read", file))?)?;
-        Environment::fetch(&client, Path::new("."), Some(&self.application)).await?.with_token(&client).await
+        let client = Client::new(
+            &self.control,
+            &Identity::from_file(file).map_err(Failure::file("read", file))?,
+        )?;
+        Environment::fetch(&client, Path::new("."), Some(&self.application))
+            .await?
+            .with_token(&client)
+            .await
     }
 
     async fn load(&self, args: &LoadArgs) -> Result<(), Failure> {
@@ -158,7 +170,13 @@ impl Cli {
         let report_progress = async {
             while !load.has_failed() {
                 tokio::time::sleep(PROGRESS_INTERVAL).await;
-                let load::Progress { started, acknowledged, rejected, unknown, .. } = load.progress();
+                let load::Progress {
+                    started,
+                    acknowledged,
+                    rejected,
+                    unknown,
+                    ..
+                } = load.progress();
                 eprintln!(
                     "{started} started, {acknowledged} acknowledged, {rejected} rejected, {unknown} unknown"
                 );
@@ -175,7 +193,10 @@ impl Cli {
     async fn verify(&self, args: &VerifyArgs) -> Result<(), Failure> {
         let environment = self.environment().await?;
         let default = journal::default_path(&environment.data, &self.application);
-        let path = self.journal.clone().or((args.complete_history || default.exists()).then_some(default));
+        let path = self
+            .journal
+            .clone()
+            .or((args.complete_history || default.exists()).then_some(default));
         let journal = path.as_deref().map(Journal::read).transpose()?;
         let mut options = verify::Options {
             complete_history: args.complete_history,
@@ -188,32 +209,51 @@ impl Cli {
             for (_, manifest) in
                 manifests.map_err(|e| Failure::because("cannot read the loss manifests", &e))?
             {
-                options.lost.extend(losses::postings(&manifest).into_iter().filter_map(|record| record.key));
+                options.lost.extend(
+                    losses::postings(&manifest)
+                        .into_iter()
+                        .filter_map(|record| record.key),
+                );
             }
         }
         let progress = |message: &str| eprintln!("{message}");
-        let report =
-            verify::verify(&UnitSource::all(&environment), journal.as_ref(), options, progress).await?;
+        let report = verify::verify(
+            &UnitSource::all(&environment),
+            journal.as_ref(),
+            options,
+            progress,
+        )
+        .await?;
         self.print(&report, &describe(&report))?;
         if report.is_clean() {
             Ok(())
         } else {
-            Err(Failure::failed(format!("{} violations", report.violation_count)))
+            Err(Failure::failed(format!(
+                "{} violations",
+                report.violation_count
+            )))
         }
     }
 
     fn print(&self, value: &impl Serialize, text: &str) -> Result<(), Failure> {
-        let json =
-            serde_json::to_string_pretty(value).map_err(|e| Failure::because("cannot encode JSON", &e))?;
+        let json = serde_json::to_string_pretty(value)
+            .map_err(|e| Failure::because("cannot encode JSON", &e))?;
         print(if self.output == "json" { &json } else { text })
     }
 }
 
 fn describe(report: &Report) -> String {
     let rows = report.units.iter().map(|(name, unit)| {
-        let balances: Vec<_> =
-            unit.balances_minor.iter().map(|(currency, minor)| format!("{minor} {currency}")).collect();
-        let balances = if unit.initialized { balances.join(", ") } else { "not initialized".to_owned() };
+        let balances: Vec<_> = unit
+            .balances_minor
+            .iter()
+            .map(|(currency, minor)| format!("{minor} {currency}"))
+            .collect();
+        let balances = if unit.initialized {
+            balances.join(", ")
+        } else {
+            "not initialized".to_owned()
+        };
         let [accounts, postings, entries] =
             [unit.accounts, unit.postings, unit.entries].map(|count| count.to_string());
         vec![
@@ -227,7 +267,15 @@ fn describe(report: &Report) -> String {
         ]
     });
     let mut lines = vec![table(
-        &["UNIT", "PRIMARY", "EPOCH", "ACCOUNTS", "POSTINGS", "ENTRIES", "BALANCES (MINOR)"],
+        &[
+            "UNIT",
+            "PRIMARY",
+            "EPOCH",
+            "ACCOUNTS",
+            "POSTINGS",
+            "ENTRIES",
+            "BALANCES (MINOR)",
+        ],
         rows,
     )];
     if let Some(JournalReport {
@@ -245,19 +293,28 @@ fn describe(report: &Report) -> String {
              {unknown_done} unknown and posted, {unknown_not_done} unknown and absent, {lost} lost according to loss manifests"
         ));
     }
-    lines.extend(
-        (report.backlog > 0)
-            .then(|| format!("backlog: {} recent payments are still in transit", report.backlog)),
-    );
+    lines.extend((report.backlog > 0).then(|| {
+        format!(
+            "backlog: {} recent payments are still in transit",
+            report.backlog
+        )
+    }));
     lines.extend(report.violations.iter().map(ToString::to_string));
-    lines.extend(
-        report.is_clean().then(|| format!("all invariants hold (settled after {:.1} s)", report.settled_s)),
-    );
+    lines.extend(report.is_clean().then(|| {
+        format!(
+            "all invariants hold (settled after {:.1} s)",
+            report.settled_s
+        )
+    }));
     lines.join("\n")
 }
 
 fn table(headings: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
-    Table::new().load_style(presets::NOTHING).set_header(headings).add_rows(rows).trim_fmt()
+    Table::new()
+        .load_style(presets::NOTHING)
+        .set_header(headings)
+        .add_rows(rows)
+        .trim_fmt()
 }
 
 fn print(text: &str) -> Result<(), Failure> {

@@ -38,7 +38,10 @@ impl<R: HttpRequest> Operation<R> {
                 self.receipt = Some(serde_json::from_value(receipt)?);
                 self.acknowledged_us = Some((ended.sent_us, ended.at_us));
             }
-            Outcome::Rejected { code, transient: true } => {
+            Outcome::Rejected {
+                code,
+                transient: true,
+            } => {
                 self.unresolved = self.unresolved.saturating_sub(1);
                 self.transient_rejection = Some(code);
             }
@@ -55,13 +58,23 @@ impl<R: HttpRequest> Operation<R> {
 
     /// The combined outcome of all attempts.
     pub fn outcome(&self) -> Outcome<R::Receipt> {
-        match (&self.receipt, &self.final_rejection, &self.transient_rejection) {
+        match (
+            &self.receipt,
+            &self.final_rejection,
+            &self.transient_rejection,
+        ) {
             (Some(receipt), ..) => Outcome::Acknowledged(receipt.clone()),
-            (_, Some(code), _) => Outcome::Rejected { code: code.clone(), transient: false },
-            (.., Some(code)) if self.unresolved == 0 => {
-                Outcome::Rejected { code: code.clone(), transient: true }
-            }
-            _ => Outcome::Unknown { reason: self.unknown_reason.clone() },
+            (_, Some(code), _) => Outcome::Rejected {
+                code: code.clone(),
+                transient: false,
+            },
+            (.., Some(code)) if self.unresolved == 0 => Outcome::Rejected {
+                code: code.clone(),
+                transient: true,
+            },
+            _ => Outcome::Unknown {
+                reason: self.unknown_reason.clone(),
+            },
         }
     }
 }
@@ -77,7 +90,10 @@ pub struct Journal<R: HttpRequest = Request> {
 
 impl<R: HttpRequest> Default for Journal<R> {
     fn default() -> Self {
-        Self { operations: BTreeMap::new(), loads: 0 }
+        Self {
+            operations: BTreeMap::new(),
+            loads: 0,
+        }
     }
 }
 
@@ -85,9 +101,14 @@ impl<R: HttpRequest> Journal<R> {
     /// Reads a journal. Fails if it is corrupt or belongs to another application.
     pub fn read(path: &Path) -> Result<Self, Failure> {
         let (mut journal, mut error) = (Self::default(), None);
-        scan(path, |line| error = error.take().or(journal.add(line).err()))?;
+        scan(path, |line| {
+            error = error.take().or(journal.add(line).err())
+        })?;
         error.map_or(Ok(journal), |e| {
-            Err(Failure::because(format!("{} has an unknown request or receipt", path.display()), &e))
+            Err(Failure::because(
+                format!("{} has an unknown request or receipt", path.display()),
+                &e,
+            ))
         })
     }
 
@@ -132,7 +153,9 @@ mod tests {
 
     #[test]
     fn combines_attempts_conservatively() {
-        let request = Request::Balance { account: "1".into() };
+        let request = Request::Balance {
+            account: "1".into(),
+        };
         let combine = |attempts: &[Option<&Outcome<Receipt>>]| {
             let mut journal: Journal = Journal::default();
             for outcome in attempts {
@@ -144,13 +167,18 @@ mod tests {
             }
             journal.operations["k"].outcome()
         };
-        let rejected =
-            |problem: Problem| request.outcome(problem.status, &serde_json::to_vec(&problem).unwrap());
+        let rejected = |problem: Problem| {
+            request.outcome(problem.status, &serde_json::to_vec(&problem).unwrap())
+        };
         let moved = &rejected(Problem::new(Code::UnitMoved, ""));
         let incomplete = &rejected(Problem::new(Code::RequestIncomplete, ""));
         let no_funds = &rejected(Problem::new(BankCode::InsufficientFunds, ""));
-        let (unknown, acknowledged) =
-            (&Outcome::Unknown { reason: "reset".into() }, &Outcome::Acknowledged(Receipt::default()));
+        let (unknown, acknowledged) = (
+            &Outcome::Unknown {
+                reason: "reset".into(),
+            },
+            &Outcome::Acknowledged(Receipt::default()),
+        );
         for (first, second, expected) in [
             (moved, moved, moved),
             (unknown, moved, unknown),
@@ -162,7 +190,10 @@ mod tests {
         ] {
             assert_eq!(combine(&[Some(first), Some(second)]), *expected);
         }
-        assert!(matches!(combine(&[Some(moved), None]), Outcome::Unknown { .. }));
+        assert!(matches!(
+            combine(&[Some(moved), None]),
+            Outcome::Unknown { .. }
+        ));
         assert!(matches!(combine(&[None]), Outcome::Unknown { .. }));
     }
 }

@@ -135,7 +135,10 @@ impl Request {
     /// Whether the request creates a posting.
     pub fn moves_money(&self) -> bool {
         let cash = matches!(self, Self::Deposit { .. } | Self::Withdrawal { .. });
-        let transfer = matches!(self, Self::Transfer { .. } | Self::Capture { .. } | Self::Payment { .. });
+        let transfer = matches!(
+            self,
+            Self::Transfer { .. } | Self::Capture { .. } | Self::Payment { .. }
+        );
         cash || transfer || matches!(self, Self::Reversal { .. })
     }
 }
@@ -163,10 +166,16 @@ impl HttpRequest for Request {
                 format!("/v1/accounts/{account}/postings/{posting}/reversal")
             }
             Self::Hold { account, .. } => format!("/v1/accounts/{account}/holds"),
-            Self::Capture { account, hold, .. } => format!("/v1/accounts/{account}/holds/{hold}/capture"),
-            Self::Release { account, hold } => format!("/v1/accounts/{account}/holds/{hold}/release"),
+            Self::Capture { account, hold, .. } => {
+                format!("/v1/accounts/{account}/holds/{hold}/capture")
+            }
+            Self::Release { account, hold } => {
+                format!("/v1/accounts/{account}/holds/{hold}/release")
+            }
             Self::Balance { account } => format!("/v1/accounts/{account}"),
-            Self::ClosingHold { account, .. } => format!("/v1/accounts/{account}/business-day/closing-hold"),
+            Self::ClosingHold { account, .. } => {
+                format!("/v1/accounts/{account}/business-day/closing-hold")
+            }
             Self::CutOff { account, .. } => format!("/v1/accounts/{account}/business-day/cut-off"),
         }
     }
@@ -174,9 +183,11 @@ impl HttpRequest for Request {
     fn body(&self) -> Option<Value> {
         match self {
             Self::OpenCustomer { name, .. } => Some(json!({ "name": name })),
-            Self::OpenAccount { currency, limit_minor, .. } => {
-                Some(json!({ "currency": currency, "limit_minor": limit_minor }))
-            }
+            Self::OpenAccount {
+                currency,
+                limit_minor,
+                ..
+            } => Some(json!({ "currency": currency, "limit_minor": limit_minor })),
             Self::Deposit { amount, .. } | Self::Withdrawal { amount, .. } => {
                 Some(json!({ "amount": amount }))
             }
@@ -186,7 +197,9 @@ impl HttpRequest for Request {
             Self::Payment { to, amount, .. } => Some(
                 json!({ "bank": counterparty::CODE, "account": to, "name": "Er Lang", "amount": amount }),
             ),
-            Self::Hold { amount, seconds, .. } => Some(json!({ "amount": amount, "seconds": seconds })),
+            Self::Hold {
+                amount, seconds, ..
+            } => Some(json!({ "amount": amount, "seconds": seconds })),
             Self::ClosingHold { seconds, .. } => Some(json!({ "seconds": seconds })),
             Self::CutOff { day, .. } => Some(json!({ "day": day })),
             Self::Reversal { .. } | Self::Release { .. } | Self::Balance { .. } => None,
@@ -199,7 +212,10 @@ impl HttpRequest for Request {
 
     fn receipt(&self, status: u16, response: &Value) -> Option<Receipt> {
         let field = |name: &str| response.get(name)?.as_str().map(str::to_owned);
-        let mut receipt = Receipt { in_transit: status == 202, ..Receipt::default() };
+        let mut receipt = Receipt {
+            in_transit: status == 202,
+            ..Receipt::default()
+        };
         match self {
             Self::OpenAccount { .. } => receipt.account = Some(field("account")?),
             Self::Hold { .. } => receipt.hold = Some(field("hold")?),
@@ -224,7 +240,10 @@ impl HttpRequest for Request {
             | Self::Release { account, .. }
             | Self::CutOff { account, .. }
             | Self::ClosingHold { account, .. }
-            | Self::Balance { account } => account.parse::<AccountNumber>().ok().map(AccountNumber::slot),
+            | Self::Balance { account } => account
+                .parse::<AccountNumber>()
+                .ok()
+                .map(AccountNumber::slot),
         }
     }
 }
@@ -239,15 +258,28 @@ mod tests {
 
     #[test]
     fn indefinite_responses_are_unknown() {
-        let transfer =
-            Request::Transfer { from: "1".into(), to: "2".into(), amount: Money::new(1, Currency::CNY) };
+        let transfer = Request::Transfer {
+            from: "1".into(),
+            to: "2".into(),
+            amount: Money::new(1, Currency::CNY),
+        };
         let outcome = |status, body: &str| transfer.outcome(status, body.as_bytes());
-        let receipt = Receipt { posting: Some("p-1".into()), in_transit: true, ..Receipt::default() };
-        assert_eq!(outcome(202, r#"{"posting":"p-1"}"#), Outcome::Acknowledged(receipt));
+        let receipt = Receipt {
+            posting: Some("p-1".into()),
+            in_transit: true,
+            ..Receipt::default()
+        };
+        assert_eq!(
+            outcome(202, r#"{"posting":"p-1"}"#),
+            Outcome::Acknowledged(receipt)
+        );
         let code = BankCode::InsufficientFunds;
         assert_eq!(
             outcome(422, &json!(Problem::new(code, "")).to_string()),
-            Outcome::Rejected { code: code.to_string(), transient: false }
+            Outcome::Rejected {
+                code: code.to_string(),
+                transient: false
+            }
         );
         let problem = |code| json!(Problem::new(code, "")).to_string();
         for (status, body) in [
@@ -258,7 +290,10 @@ mod tests {
             (500, problem(Code::Internal)),
             (409, problem(Code::IdempotencyInProgress)),
         ] {
-            assert!(matches!(outcome(status, &body), Outcome::Unknown { .. }), "{status} {body}");
+            assert!(
+                matches!(outcome(status, &body), Outcome::Unknown { .. }),
+                "{status} {body}"
+            );
         }
     }
 }

@@ -100,16 +100,29 @@ pub async fn run(args: &Args, environment: &Environment) -> Result<Value, Failur
 }
 
 async fn saturate(args: &Args, credentials: Credentials) -> Result<Value, Box<dyn Error>> {
-    let Args { kind, connections, .. } = *args;
+    let Args {
+        kind, connections, ..
+    } = *args;
     let targets = targets(args, &credentials)?;
-    let interval =
-        args.rate.map(|rate| Duration::try_from_secs_f64(f64::from(connections) / rate)).transpose()?;
-    let schedule = Schedule { connections, interval, seconds: Duration::try_from_secs_f64(args.seconds)? };
+    let interval = args
+        .rate
+        .map(|rate| Duration::try_from_secs_f64(f64::from(connections) / rate))
+        .transpose()?;
+    let schedule = Schedule {
+        connections,
+        interval,
+        seconds: Duration::try_from_secs_f64(args.seconds)?,
+    };
     let counts = Rc::new(RefCell::new(Stats::default()));
     if matches!(kind, Kind::Hot | Kind::HotBulk) {
         let deposit = format!(r#"{{"amount":{{"minor":{FUNDS_MINOR},"currency":"CNY"}}}}"#);
         let path = format!("/v1/accounts/{}/deposits", targets[0].accounts[0]);
-        if Connection::connect(&targets[0]).await?.send("POST", &path, &deposit).await? != 201 {
+        if Connection::connect(&targets[0])
+            .await?
+            .send("POST", &path, &deposit)
+            .await?
+            != 201
+        {
             return Err("the deposit to the hot account failed".into());
         }
     }
@@ -120,13 +133,26 @@ async fn saturate(args: &Args, credentials: Credentials) -> Result<Value, Box<dy
         .map(|(nth, target)| {
             // Stagger the connections evenly over one interval.
             let first = schedule.interval.unwrap_or_default() * nth / schedule.connections;
-            local.spawn_local(client(kind, target.clone(), started_at + first, schedule, Rc::clone(&counts)))
+            local.spawn_local(client(
+                kind,
+                target.clone(),
+                started_at + first,
+                schedule,
+                Rc::clone(&counts),
+            ))
         })
         .collect();
     for client in clients {
         local.run_until(client).await??;
     }
-    let Stats { done, rejected, failed, latency, shed, served } = counts.take();
+    let Stats {
+        done,
+        rejected,
+        failed,
+        latency,
+        shed,
+        served,
+    } = counts.take();
     let (Latency { p50_ms, p99_ms, .. }, seconds) =
         (latency.percentiles(), started_at.elapsed().as_secs_f64());
     Ok(
@@ -153,7 +179,13 @@ fn targets(args: &Args, credentials: &Credentials) -> Result<Vec<Target>, Box<dy
     let target = |(url, payers): (&str, _)| {
         let (scheme, address) = url.split_once("://").ok_or("the URL has no scheme")?;
         let (credentials, accounts) = (credentials.clone(), Rc::clone(&accounts));
-        Ok(Target { address: address.parse()?, tls: scheme == "https", credentials, accounts, payers })
+        Ok(Target {
+            address: address.parse()?,
+            tls: scheme == "https",
+            credentials,
+            accounts,
+            payers,
+        })
     };
     args.urls.split(',').zip(ranges).map(target).collect()
 }
@@ -180,10 +212,16 @@ async fn client(
         let (method, path) = match kind {
             Kind::Reads => ("GET", format!("/v1/accounts/{from}")),
             Kind::Transfers | Kind::Hot => {
-                let _ = write!(body, r#"{{"to":"{to}","amount":{{"minor":1,"currency":"CNY"}}"#);
+                let _ = write!(
+                    body,
+                    r#"{{"to":"{to}","amount":{{"minor":1,"currency":"CNY"}}"#
+                );
                 if schedule.interval.is_some() {
-                    let _ =
-                        write!(body, r#","text":"{}""#, (Timestamp::now() - due.elapsed()).as_microsecond());
+                    let _ = write!(
+                        body,
+                        r#","text":"{}""#,
+                        (Timestamp::now() - due.elapsed()).as_microsecond()
+                    );
                 }
                 body.push('}');
                 ("POST", format!("/v1/accounts/{from}/transfers"))
@@ -196,12 +234,18 @@ async fn client(
         let sent = Instant::now();
         let status = http.send(method, &path, &body).await?;
         let counts = &mut *totals.borrow_mut();
-        if status == 429 { &mut counts.shed } else { &mut counts.served }.record(sent.elapsed());
+        if status == 429 {
+            &mut counts.shed
+        } else {
+            &mut counts.served
+        }
+        .record(sent.elapsed());
         counts.latency.record(due.elapsed());
         due += schedule.interval.unwrap_or_default();
         match (status, kind) {
             (200, Kind::Bulk | Kind::HotBulk) => {
-                let done = count(&http.body, r#""status":201"#) + count(&http.body, r#""status":202"#);
+                let done =
+                    count(&http.body, r#""status":201"#) + count(&http.body, r#""status":202"#);
                 counts.done += done;
                 counts.rejected += u64::try_from(BULK).unwrap_or(u64::MAX) - done;
             }
@@ -221,7 +265,11 @@ fn pair<'a>(kind: Kind, target: &'a Target, random: &mut StdRng) -> (&'a str, &'
     };
     // The hot account is both payer and payee.
     let swapped = kind == Kind::HotBulk || (kind == Kind::Hot && random.random());
-    if swapped { (&accounts[second], &accounts[first]) } else { (&accounts[first], &accounts[second]) }
+    if swapped {
+        (&accounts[second], &accounts[first])
+    } else {
+        (&accounts[first], &accounts[second])
+    }
 }
 
 fn bulk_body(kind: Kind, target: &Target, random: &mut StdRng, body: &mut String) {
@@ -256,12 +304,20 @@ impl Connection {
         let stream = TcpStream::connect(target.address).await?;
         stream.set_nodelay(true)?;
         let stream = if target.tls {
-            let connector = target.credentials.connector().map_err(std::io::Error::other)?;
+            let connector = target
+                .credentials
+                .connector()
+                .map_err(std::io::Error::other)?;
             Either::Right(connector.connect(target.address.ip(), stream).await?)
         } else {
             Either::Left(stream)
         };
-        Ok(Self { stream, token: target.credentials.token(), buffer: Vec::new(), body: Vec::new() })
+        Ok(Self {
+            stream,
+            token: target.credentials.token(),
+            buffer: Vec::new(),
+            body: Vec::new(),
+        })
     }
 
     /// Sends a request, with a fresh idempotency key for a write, and returns the response status.
@@ -280,20 +336,33 @@ impl Connection {
         self.stream.flush().await?;
         let malformed = || std::io::Error::other("malformed HTTP response");
         let head = loop {
-            if let Some(end) = self.buffer.windows(4).position(|window| window == b"\r\n\r\n") {
+            if let Some(end) = self
+                .buffer
+                .windows(4)
+                .position(|window| window == b"\r\n\r\n")
+            {
                 break end + 4;
             }
             self.fill_buffer().await?;
         };
         let text = String::from_utf8_lossy(&self.buffer[..head]).to_ascii_lowercase();
-        let status = text.split(' ').nth(1).and_then(|word| word.parse().ok()).ok_or_else(malformed)?;
-        let length = text.split_once("content-length:").and_then(|(_, rest)| rest.split("\r\n").next());
-        let length: usize = length.and_then(|word| word.trim().parse().ok()).ok_or_else(malformed)?;
+        let status = text
+            .split(' ')
+            .nth(1)
+            .and_then(|word| word.parse().ok())
+            .ok_or_else(malformed)?;
+        let length = text
+            .split_once("content-length:")
+            .and_then(|(_, rest)| rest.split("\r\n").next());
+        let length: usize = length
+            .and_then(|word| word.trim().parse().ok())
+            .ok_or_else(malformed)?;
         while self.buffer.len() < head + length {
             self.fill_buffer().await?;
         }
         self.body.clear();
-        self.body.extend_from_slice(&self.buffer[head..head + length]);
+        self.body
+            .extend_from_slice(&self.buffer[head..head + length]);
         self.buffer.drain(..head + length);
         Ok(status)
     }

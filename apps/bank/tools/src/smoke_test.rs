@@ -20,22 +20,46 @@ pub(crate) async fn run(environment: &Environment) -> Result<SmokeResult, Failur
     let client = Client::new(environment, None, RetryPolicy::default())?;
     let customers = client.routing_keys(SMOKE_TEST_CUSTOMER, 2).concat();
     let payer = &customers[0];
-    let (from, to) =
-        (open_account(&client, 0, payer, 0).await?, open_account(&client, 0, &customers[1], 0).await?);
-    let deposit = Request::Deposit { account: from.clone(), amount: Money::new(10_000, Currency::CNY) };
-    client.require(&Uuid::new_v4().to_string(), 0, &deposit).await?;
+    let (from, to) = (
+        open_account(&client, 0, payer, 0).await?,
+        open_account(&client, 0, &customers[1], 0).await?,
+    );
+    let deposit = Request::Deposit {
+        account: from.clone(),
+        amount: Money::new(10_000, Currency::CNY),
+    };
+    client
+        .require(&Uuid::new_v4().to_string(), 0, &deposit)
+        .await?;
     let amount = Money::new(100, Currency::CNY);
-    let transfer = Request::Transfer { from: from.clone(), to: to.clone(), amount };
+    let transfer = Request::Transfer {
+        from: from.clone(),
+        to: to.clone(),
+        amount,
+    };
     let started_at = Instant::now();
-    client.require(&Uuid::new_v4().to_string(), 0, &transfer).await?;
-    let summary =
-        format!("payment of {amount} from {from} to {to} in {} ms", started_at.elapsed().as_millis());
+    client
+        .require(&Uuid::new_v4().to_string(), 0, &transfer)
+        .await?;
+    let summary = format!(
+        "payment of {amount} from {from} to {to} in {} ms",
+        started_at.elapsed().as_millis()
+    );
 
-    let Environment { application, cli, data, credentials, gateways, .. } = environment;
+    let Environment {
+        application,
+        cli,
+        data,
+        credentials,
+        gateways,
+        ..
+    } = environment;
     let quote = |path: &Path| format!("'{}'", path.display().to_string().replace('\'', r"'\''"));
     let (cli, data, ca) = (quote(cli), quote(data), quote(&credentials.ca_file));
-    let (url, body) =
-        (format!("{}{}", gateways[0].url, transfer.path()), transfer.body().unwrap_or_default());
+    let (url, body) = (
+        format!("{}{}", gateways[0].url, transfer.path()),
+        transfer.body().unwrap_or_default(),
+    );
     // The command requests its own token, so it contains no secret and does not expire.
     let example = format!(
         r#"TOKEN=$({cli} app-token {application} --data {data} \

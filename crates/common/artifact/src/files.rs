@@ -18,7 +18,9 @@ pub(crate) fn check_inside(dir: &Path, name: &str) -> Result<(), String> {
     if resolve(&dir.join(name))?.starts_with(resolve(dir)?) {
         Ok(())
     } else {
-        Err(format!("{name} links to a file outside the project; copy it instead"))
+        Err(format!(
+            "{name} links to a file outside the project; copy it instead"
+        ))
     }
 }
 
@@ -33,10 +35,14 @@ pub(crate) fn list_files(dir: &Path, project: &Project) -> Result<BTreeSet<Strin
             for entry in fs::read_dir(&path).map_err(file_error("list", &path))? {
                 pending.push(format!(
                     "{name}/{}",
-                    entry.map_err(file_error("list", &path))?.file_name().display()
+                    entry
+                        .map_err(file_error("list", &path))?
+                        .file_name()
+                        .display()
                 ));
             }
-        } else if !metadata.is_file() || name.starts_with(METADATA_DIR) || files.len() >= FILES_MAX {
+        } else if !metadata.is_file() || name.starts_with(METADATA_DIR) || files.len() >= FILES_MAX
+        {
             return Err(format!(
                 "{name}: a package has at most {FILES_MAX} regular files, outside {METADATA_DIR}"
             ));

@@ -9,7 +9,10 @@ pub fn summarize_tests(xml: &str, summary: &mut TestSummary) -> Result<(), Strin
     let (mut reader, mut depth, mut cases) = (Reader::from_str(xml), 0_usize, Vec::new());
     reader.config_mut().expand_empty_elements = true;
     loop {
-        match reader.read_event().map_err(|error| format!("invalid XML: {error}"))? {
+        match reader
+            .read_event()
+            .map_err(|error| format!("invalid XML: {error}"))?
+        {
             Event::Start(element) => {
                 depth += 1;
                 match (element.local_name().into_inner(), cases.last_mut()) {
@@ -28,10 +31,15 @@ pub fn summarize_tests(xml: &str, summary: &mut TestSummary) -> Result<(), Strin
             _ => {}
         }
     }
-    for (outcome, count) in
-        [("passed", &mut summary.passed), ("failed", &mut summary.failed), ("skipped", &mut summary.skipped)]
-    {
-        *count += cases.iter().map(|it| u32::from(*it == outcome)).sum::<u32>();
+    for (outcome, count) in [
+        ("passed", &mut summary.passed),
+        ("failed", &mut summary.failed),
+        ("skipped", &mut summary.skipped),
+    ] {
+        *count += cases
+            .iter()
+            .map(|it| u32::from(*it == outcome))
+            .sum::<u32>();
     }
     Ok(())
 }
@@ -45,8 +53,21 @@ mod tests {
         let xml = "<testsuite failures='0'><testcase/><testcase><error/></testcase><testcase><skipped/></testcase></testsuite>";
         let mut summary = TestSummary::default();
         summarize_tests(xml, &mut summary).unwrap();
-        assert_eq!(summary, TestSummary { passed: 1, failed: 1, skipped: 1 });
-        for invalid in ["", "ok", "<testsuite/>", "<testsuite><testcase/>", "<a><testcase></a>"] {
+        assert_eq!(
+            summary,
+            TestSummary {
+                passed: 1,
+                failed: 1,
+                skipped: 1
+            }
+        );
+        for invalid in [
+            "",
+            "ok",
+            "<testsuite/>",
+            "<testsuite><testcase/>",
+            "<a><testcase></a>",
+        ] {
             assert!(summarize_tests(invalid, &mut summary).is_err(), "{invalid}");
         }
     }

@@ -32,7 +32,9 @@ pub struct SignedImage {
 impl Layout {
     /// The path of a blob, by its SHA-256 in hexadecimal.
     pub fn blob(&self, sha256: &str) -> PathBuf {
-        self.0.join("blobs/sha256").join(sha256.replace(['/', '.'], ""))
+        self.0
+            .join("blobs/sha256")
+            .join(sha256.replace(['/', '.'], ""))
     }
 
     fn write(path: &Path, content: &str) -> Result<(), String> {
@@ -49,7 +51,11 @@ impl Layout {
     }
 
     fn add_image(&self, layer: &Value, annotations: &Value) -> Result<Value, String> {
-        let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+        let architecture = if cfg!(target_arch = "aarch64") {
+            "arm64"
+        } else {
+            "amd64"
+        };
         let config = json!({"architecture": architecture, "os": "linux", "config": {"Labels": annotations},
             "rootfs": {"type": "layers", "diff_ids": [layer["digest"]]}});
         let config = self.add("application/vnd.oci.image.config.v1+json", &config)?;
@@ -85,45 +91,68 @@ impl Layout {
         let mut signature = self.add_image(&payload, &json!({}))?;
         // `cosign verify --local-image` finds both by their kind.
         image["annotations"] = json!({REF_NAME: REFS[0], "kind": "dev.cosignproject.cosign/image"});
-        signature["annotations"] = json!({REF_NAME: REFS[1], "kind": "dev.cosignproject.cosign/sigs"});
-        Self::write(&self.0.join("oci-layout"), r#"{"imageLayoutVersion":"1.0.0"}"#)?;
+        signature["annotations"] =
+            json!({REF_NAME: REFS[1], "kind": "dev.cosignproject.cosign/sigs"});
+        Self::write(
+            &self.0.join("oci-layout"),
+            r#"{"imageLayoutVersion":"1.0.0"}"#,
+        )?;
         Self::write(
             &self.0.join("index.json"),
             &json!({"schemaVersion": 2, "manifests": [image, signature]}).to_string(),
         )?;
-        Ok(SignedImage { digest, package_sha256 })
+        Ok(SignedImage {
+            digest,
+            package_sha256,
+        })
     }
 
     /// Reads a blob that must match its digest.
     fn read(&self, digest: &Value) -> Option<(Vec<u8>, Value)> {
         let hash = digest.as_str()?.strip_prefix("sha256:")?;
-        let bytes = fs::read(self.blob(hash)).ok().filter(|bytes| sha256(bytes) == hash)?;
-        serde_json::from_slice(&bytes).ok().map(|value| (bytes, value))
+        let bytes = fs::read(self.blob(hash))
+            .ok()
+            .filter(|bytes| sha256(bytes) == hash)?;
+        serde_json::from_slice(&bytes)
+            .ok()
+            .map(|value| (bytes, value))
     }
 
     /// The digest that the key has signed.
     fn signed_digest(&self, key: &ReleaseKey) -> Option<Value> {
-        let index: Value = serde_json::from_slice(&fs::read(self.0.join("index.json")).ok()?).ok()?;
-        let descriptor =
-            index["manifests"].as_array()?.iter().find(|it| it["annotations"][REF_NAME] == REFS[1])?;
+        let index: Value =
+            serde_json::from_slice(&fs::read(self.0.join("index.json")).ok()?).ok()?;
+        let descriptor = index["manifests"]
+            .as_array()?
+            .iter()
+            .find(|it| it["annotations"][REF_NAME] == REFS[1])?;
         let layer = &self.read(&descriptor["digest"])?.1["layers"][0];
         let ((bytes, claim), signature) = (
             self.read(&layer["digest"])?,
-            BASE64.decode(layer["annotations"][SIGNATURE].as_str()?.as_bytes()).ok()?,
+            BASE64
+                .decode(layer["annotations"][SIGNATURE].as_str()?.as_bytes())
+                .ok()?,
         );
-        key.verify(&bytes, &signature).then(|| claim["critical"]["image"]["docker-manifest-digest"].clone())
+        key.verify(&bytes, &signature)
+            .then(|| claim["critical"]["image"]["docker-manifest-digest"].clone())
     }
 
     /// Verifies the chain from the signature to the package, and returns the package's path.
     pub fn verify(&self, image: &SignedImage, key: &ReleaseKey) -> Result<PathBuf, String> {
         let digest = json!(image.digest);
-        let (_, manifest) = self.read(&digest).ok_or("its manifest is missing or was altered")?;
+        let (_, manifest) = self
+            .read(&digest)
+            .ok_or("its manifest is missing or was altered")?;
         if self.signed_digest(key) != Some(digest) {
             return Err("it has no valid signature of this platform".to_owned());
         }
-        let (package, expected) =
-            (self.blob(&image.package_sha256), format!("sha256:{}", image.package_sha256));
-        if manifest["layers"][0]["digest"] != expected || sha256_of_file(&package)? != image.package_sha256 {
+        let (package, expected) = (
+            self.blob(&image.package_sha256),
+            format!("sha256:{}", image.package_sha256),
+        );
+        if manifest["layers"][0]["digest"] != expected
+            || sha256_of_file(&package)? != image.package_sha256
+        {
             return Err("its package was altered".to_owned());
         }
         Ok(package)

@@ -25,7 +25,9 @@ const TESTS: &str = "tests/";
 pub fn read_text(path: &Path) -> io::Result<String> {
     let metadata = fs::metadata(path)?;
     if !metadata.is_file() || metadata.len() > METADATA_BYTES_MAX {
-        return Err(io::Error::other("it is not a regular file of at most 32 MiB"));
+        return Err(io::Error::other(
+            "it is not a regular file of at most 32 MiB",
+        ));
     }
     fs::read_to_string(path)
 }
@@ -50,7 +52,12 @@ impl Metadata {
     pub fn collect(dir: &Path, project: &Project, outputs: &BuildOutputs) -> Result<Self, String> {
         let read = |path: &Path| read_text(path).map_err(file_error("read", path));
         let mut names = vec![PROJECT_FILE.to_owned()];
-        names.extend(OPENAPI_FILES.iter().filter(|name| dir.join(name).exists()).map(ToString::to_string));
+        names.extend(
+            OPENAPI_FILES
+                .iter()
+                .filter(|name| dir.join(name).exists())
+                .map(ToString::to_string),
+        );
         let migrations = fs::read_dir(dir.join(MIGRATIONS))
             .into_iter()
             .flatten()
@@ -58,10 +65,16 @@ impl Metadata {
             .map(|entry| PathBuf::from(entry.file_name()));
         names.extend(
             migrations
-                .filter(|name| name.extension().is_some_and(|it| it.eq_ignore_ascii_case("sql")))
+                .filter(|name| {
+                    name.extension()
+                        .is_some_and(|it| it.eq_ignore_ascii_case("sql"))
+                })
                 .map(|name| format!("{MIGRATIONS}{}", name.display())),
         );
-        let mut files = BTreeMap::from([(PROVENANCE_FILE.to_owned(), json!(outputs.provenance).to_string())]);
+        let mut files = BTreeMap::from([(
+            PROVENANCE_FILE.to_owned(),
+            json!(outputs.provenance).to_string(),
+        )]);
         for name in names {
             check_inside(dir, &name)?;
             files.insert(name.clone(), read(&dir.join(name))?);
@@ -71,8 +84,10 @@ impl Metadata {
         }
         let packaged = list_files(dir, project)?;
         if project.image.is_some() {
-            let inline: Result<BTreeMap<_, _>, _> =
-                packaged.iter().map(|name| read(&dir.join(name)).map(|text| (name, text))).collect();
+            let inline: Result<BTreeMap<_, _>, _> = packaged
+                .iter()
+                .map(|name| read(&dir.join(name)).map(|text| (name, text)))
+                .collect();
             files.insert(INLINE_FILES.to_owned(), json!(inline?).to_string());
         }
         let component = |name: &String| {
@@ -84,12 +99,18 @@ impl Metadata {
             let components: Value = packaged.iter().map(component).collect::<Result<_, _>>()?;
             Ok(json!({"bomFormat": "CycloneDX", "specVersion": "1.6", "version": 1, "components": components}).to_string())
         };
-        files.insert(SBOM_FILE.to_owned(), outputs.sbom.as_deref().map_or_else(generate, read)?);
+        files.insert(
+            SBOM_FILE.to_owned(),
+            outputs.sbom.as_deref().map_or_else(generate, read)?,
+        );
         Ok(Self(files))
     }
 
     fn file(&self, name: &str) -> Result<&str, String> {
-        self.0.get(name).map(String::as_str).ok_or_else(|| format!("the package lacks {name}"))
+        self.0
+            .get(name)
+            .map(String::as_str)
+            .ok_or_else(|| format!("the package lacks {name}"))
     }
 
     /// The project, with its image pinned to the built one.
@@ -97,11 +118,11 @@ impl Metadata {
         let mut project = Project::parse(self.file(PROJECT_FILE)?)
             .map_err(|(_, cause)| format!("{PROJECT_FILE}: {cause}"))?;
         if project.image.is_some() {
-            let image = self
-                .provenance()?
-                .image
-                .or(project.image)
-                .filter(|image| image.rsplit_once("@sha256:").is_some_and(|(_, hash)| is_commit(hash)));
+            let image = self.provenance()?.image.or(project.image).filter(|image| {
+                image
+                    .rsplit_once("@sha256:")
+                    .is_some_and(|(_, hash)| is_commit(hash))
+            });
             project.image = Some(image.ok_or("a release needs the digest of its image; set pipeline.image_digest, or pass --image NAME@sha256:…")?);
         }
         Ok(project)
@@ -120,16 +141,23 @@ impl Metadata {
 
     /// The text files of a project that has an image.
     pub fn inline_files(&self) -> BTreeMap<String, String> {
-        self.0.get(INLINE_FILES).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+        self.0
+            .get(INLINE_FILES)
+            .and_then(|text| serde_json::from_str(text).ok())
+            .unwrap_or_default()
     }
 
     /// The migrations, in order.
     pub fn migrations(&self) -> Result<Vec<Migration>, String> {
         let parse = |(path, sql): (&String, &String)| {
             let unnumbered = || format!("{path} has no version; name it like 001_tables.sql");
-            Some(Migration::from_file(path.strip_prefix(MIGRATIONS)?, sql.clone()).ok_or_else(unnumbered))
+            Some(
+                Migration::from_file(path.strip_prefix(MIGRATIONS)?, sql.clone())
+                    .ok_or_else(unnumbered),
+            )
         };
-        let mut migrations: Vec<Migration> = self.0.iter().filter_map(parse).collect::<Result<_, _>>()?;
+        let mut migrations: Vec<Migration> =
+            self.0.iter().filter_map(parse).collect::<Result<_, _>>()?;
         migrations.sort_by_key(|migration| migration.version);
         Ok(migrations)
     }
@@ -150,13 +178,16 @@ impl Metadata {
 
     /// The number of top-level components in the SBOM.
     pub fn components(&self) -> Result<usize, String> {
-        let sbom: Value =
-            serde_json::from_str(self.file(SBOM_FILE)?).map_err(|error| format!("{SBOM_FILE}: {error}"))?;
+        let sbom: Value = serde_json::from_str(self.file(SBOM_FILE)?)
+            .map_err(|error| format!("{SBOM_FILE}: {error}"))?;
         Ok(sbom["components"].as_array().map_or(0, Vec::len))
     }
 
     /// The text of the OpenAPI document.
     pub fn openapi(&self) -> Option<String> {
-        OPENAPI_FILES.iter().find_map(|name| self.0.get(*name)).cloned()
+        OPENAPI_FILES
+            .iter()
+            .find_map(|name| self.0.get(*name))
+            .cloned()
     }
 }

@@ -21,7 +21,12 @@ fn mode(original: u32) -> u32 {
 }
 
 /// Writes the package of the project in `dir`.
-pub fn pack(dir: &Path, project: &Project, metadata: &Metadata, output: impl Write) -> Result<(), String> {
+pub fn pack(
+    dir: &Path,
+    project: &Project,
+    metadata: &Metadata,
+    output: impl Write,
+) -> Result<(), String> {
     let mut builder = Builder::new(io::BufWriter::new(output));
     let mut append = |name: &str, size: u64, mode: u32, content: &mut dyn Read| {
         let mut header = Header::new_gnu();
@@ -29,10 +34,17 @@ pub fn pack(dir: &Path, project: &Project, metadata: &Metadata, output: impl Wri
         header.set_mode(mode);
         header.set_uid(0);
         header.set_gid(0);
-        builder.append_data(&mut header, name, content.take(size)).map_err(file_error("pack", name.as_ref()))
+        builder
+            .append_data(&mut header, name, content.take(size))
+            .map_err(file_error("pack", name.as_ref()))
     };
     for (name, text) in &metadata.0 {
-        append(&format!("{METADATA_DIR}{name}"), text.len() as u64, 0o644, &mut text.as_bytes())?;
+        append(
+            &format!("{METADATA_DIR}{name}"),
+            text.len() as u64,
+            0o644,
+            &mut text.as_bytes(),
+        )?;
     }
     let mut total = 0;
     for name in list_files(dir, project)? {
@@ -44,7 +56,12 @@ pub fn pack(dir: &Path, project: &Project, metadata: &Metadata, output: impl Wri
         if total > PACKAGE_BYTES_MAX {
             return Err("the files exceed 1 GiB".to_owned());
         }
-        append(&name, info.len(), mode(info.permissions().mode()), &mut file)?;
+        append(
+            &name,
+            info.len(),
+            mode(info.permissions().mode()),
+            &mut file,
+        )?;
     }
     builder
         .into_inner()
@@ -61,7 +78,8 @@ fn visit(
         let (mut archive, mut seen) = (Archive::new(File::open(package)?), BTreeSet::new());
         for entry in archive.entries_with_seek()? {
             let mut entry = entry?;
-            let name = String::from_utf8(entry.path_bytes().into_owned()).map_err(io::Error::other)?;
+            let name =
+                String::from_utf8(entry.path_bytes().into_owned()).map_err(io::Error::other)?;
             if !entry.header().entry_type().is_file()
                 || !is_inside(&name)
                 || name.len() > 1_024
@@ -82,12 +100,16 @@ fn visit(
 pub fn read_metadata(package: &Path) -> Result<Metadata, String> {
     let (mut metadata, mut total) = (Metadata::default(), 0_u64);
     visit(package, |name, entry| {
-        let Some(name) = name.strip_prefix(METADATA_DIR) else { return Ok(()) };
+        let Some(name) = name.strip_prefix(METADATA_DIR) else {
+            return Ok(());
+        };
         total = total.saturating_add(entry.size());
         if total > METADATA_BYTES_MAX {
             return Err(io::Error::other("the metadata exceeds 32 MiB"));
         }
-        metadata.0.insert(name.to_owned(), io::read_to_string(entry)?);
+        metadata
+            .0
+            .insert(name.to_owned(), io::read_to_string(entry)?);
         Ok(())
     })?;
     Ok(metadata)

@@ -12,22 +12,46 @@ pub fn reference(registry: &RegistrySpec, pipeline: &str, digest: &str) -> Strin
 }
 
 /// The local and the remote name of the signature, whose tag is cosign's, and of the image.
-fn names(layout: &Layout, registry: &RegistrySpec, pipeline: &str, digest: &str) -> [[String; 2]; 2] {
-    let (tag, [image, signature]) =
-        (format!("docker://{}/{pipeline}:{}", registry.prefix, digest.replace(':', "-")), REFS);
+fn names(
+    layout: &Layout,
+    registry: &RegistrySpec,
+    pipeline: &str,
+    digest: &str,
+) -> [[String; 2]; 2] {
+    let (tag, [image, signature]) = (
+        format!(
+            "docker://{}/{pipeline}:{}",
+            registry.prefix,
+            digest.replace(':', "-")
+        ),
+        REFS,
+    );
     let local = |name| format!("oci:{}:{name}", layout.0.display());
-    [[local(signature), format!("{tag}.sig")], [local(image), format!("{tag}.release")]]
+    [
+        [local(signature), format!("{tag}.sig")],
+        [local(image), format!("{tag}.release")],
+    ]
 }
 
 /// Uploads a release.
-pub fn push(layout: &Layout, registry: &RegistrySpec, pipeline: &str, digest: &str) -> Result<(), String> {
+pub fn push(
+    layout: &Layout,
+    registry: &RegistrySpec,
+    pipeline: &str,
+    digest: &str,
+) -> Result<(), String> {
     names(layout, registry, pipeline, digest)
         .iter()
         .try_for_each(|[local, remote]| copy(registry, local, remote))
 }
 
 /// Downloads a release, without verifying its signature.
-pub fn pull(layout: &Layout, registry: &RegistrySpec, pipeline: &str, digest: &str) -> Result<(), String> {
+pub fn pull(
+    layout: &Layout,
+    registry: &RegistrySpec,
+    pipeline: &str,
+    digest: &str,
+) -> Result<(), String> {
     let [[signature, remote], [image, _]] = names(layout, registry, pipeline, digest);
     copy(registry, &remote, &signature)?;
     copy(registry, &reference(registry, pipeline, digest), &image)
@@ -35,9 +59,20 @@ pub fn pull(layout: &Layout, registry: &RegistrySpec, pipeline: &str, digest: &s
 
 fn copy(registry: &RegistrySpec, from: &str, to: &str) -> Result<(), String> {
     let mut command = Command::new("skopeo");
-    command.args(["--insecure-policy", "--command-timeout=10m", "copy", "--quiet", "--preserve-digests"]);
+    command.args([
+        "--insecure-policy",
+        "--command-timeout=10m",
+        "copy",
+        "--quiet",
+        "--preserve-digests",
+    ]);
     command.args(["src", "dest"].map(|side| format!("--{side}-tls-verify={}", !registry.insecure)));
-    command.args(registry.auth_file.iter().map(|file| format!("--authfile={file}")));
+    command.args(
+        registry
+            .auth_file
+            .iter()
+            .map(|file| format!("--authfile={file}")),
+    );
     let output = command
         .args([from, to])
         .stdin(Stdio::null())
@@ -46,6 +81,9 @@ fn copy(registry: &RegistrySpec, from: &str, to: &str) -> Result<(), String> {
     if output.status.success() {
         Ok(())
     } else {
-        Err(format!("cannot copy {from} to {to}: {}", String::from_utf8_lossy(&output.stderr).trim()))
+        Err(format!(
+            "cannot copy {from} to {to}: {}",
+            String::from_utf8_lossy(&output.stderr).trim()
+        ))
     }
 }

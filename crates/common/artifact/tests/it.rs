@@ -14,24 +14,57 @@ fn package_round_trips_and_every_alteration_is_detected() {
     fs::create_dir(dir.join("lib")).unwrap();
     fs::write(dir.join("lib/a.py"), "pass").unwrap();
     fs::write(dir.join("dujiang.yaml"), text).unwrap();
-    let provenance =
-        Provenance { commit: "a".repeat(40), committed_at: jiff::Timestamp::UNIX_EPOCH, image: None };
-    let (project, outputs) =
-        (Project::parse(text).unwrap(), BuildOutputs { provenance, junit: Vec::new(), sbom: None });
+    let provenance = Provenance {
+        commit: "a".repeat(40),
+        committed_at: jiff::Timestamp::UNIX_EPOCH,
+        image: None,
+    };
+    let (project, outputs) = (
+        Project::parse(text).unwrap(),
+        BuildOutputs {
+            provenance,
+            junit: Vec::new(),
+            sbom: None,
+        },
+    );
     let metadata = Metadata::collect(dir, &project, &outputs).unwrap();
-    pack(dir, &project, &metadata, fs::File::create(dir.join("package")).unwrap()).unwrap();
+    pack(
+        dir,
+        &project,
+        &metadata,
+        fs::File::create(dir.join("package")).unwrap(),
+    )
+    .unwrap();
     let (layout, key) = (Layout(dir.join("layout")), ReleaseKey::generate().unwrap());
-    let image = layout.create(&dir.join("package"), ("a", "test"), &outputs.provenance, &key).unwrap();
+    let image = layout
+        .create(
+            &dir.join("package"),
+            ("a", "test"),
+            &outputs.provenance,
+            &key,
+        )
+        .unwrap();
 
     let package = layout.verify(&image, &key).unwrap();
-    assert_eq!((read_metadata(&package).unwrap(), metadata.components()), (metadata.clone(), Ok(1)));
+    assert_eq!(
+        (read_metadata(&package).unwrap(), metadata.components()),
+        (metadata.clone(), Ok(1))
+    );
     unpack(&package, &dir.join("out")).unwrap();
-    assert_eq!(fs::read_to_string(dir.join("out/lib/a.py")).unwrap(), "pass");
+    assert_eq!(
+        fs::read_to_string(dir.join("out/lib/a.py")).unwrap(),
+        "pass"
+    );
 
     assert!(
-        layout.verify(&image, &ReleaseKey::generate().unwrap()).unwrap_err().contains("no valid signature")
+        layout
+            .verify(&image, &ReleaseKey::generate().unwrap())
+            .unwrap_err()
+            .contains("no valid signature")
     );
-    let blobs = fs::read_dir(layout.blob("")).unwrap().map(|entry| entry.unwrap().path());
+    let blobs = fs::read_dir(layout.blob(""))
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
     // Nothing reads the two image configurations.
     for path in blobs
         .chain([layout.0.join("index.json")])
@@ -47,9 +80,11 @@ fn package_round_trips_and_every_alteration_is_detected() {
 #[test]
 fn rejects_links_and_escaping_paths() {
     let dir = tempfile::tempdir().unwrap();
-    for (name, kind) in
-        [("../a", tar::EntryType::Regular), ("/a", tar::EntryType::Regular), ("a", tar::EntryType::Symlink)]
-    {
+    for (name, kind) in [
+        ("../a", tar::EntryType::Regular),
+        ("/a", tar::EntryType::Regular),
+        ("a", tar::EntryType::Symlink),
+    ] {
         let mut header = tar::Header::new_gnu();
         header.as_mut_bytes()[..name.len()].copy_from_slice(name.as_bytes());
         header.set_entry_type(kind);
@@ -57,7 +92,12 @@ fn rejects_links_and_escaping_paths() {
         header.set_cksum();
         let package = dir.path().join("package");
         fs::write(&package, header.as_bytes()).unwrap();
-        assert!(read_metadata(&package).unwrap_err().contains("not a regular file"), "{name}");
+        assert!(
+            read_metadata(&package)
+                .unwrap_err()
+                .contains("not a regular file"),
+            "{name}"
+        );
         assert!(unpack(&package, &dir.path().join("out")).is_err());
     }
 }

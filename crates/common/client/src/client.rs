@@ -30,7 +30,10 @@ pub struct Client {
 impl Client {
     /// Authenticates with mutual TLS and accepts only control servers. An endpoint is `[https://]HOST:PORT`.
     pub fn new(endpoints: &[String], identity: &Identity) -> Result<Self, Error> {
-        let endpoints: Vec<_> = endpoints.iter().map(|url| https_url(url)).collect::<Result<_, _>>()?;
+        let endpoints: Vec<_> = endpoints
+            .iter()
+            .map(|url| https_url(url))
+            .collect::<Result<_, _>>()?;
         let http = http_client(identity, AllowedPeers::roles(&[Role::Control]))
             .map_err(|error| Error::Config(format!("cannot configure TLS: {}", chain(&error))))?;
         Self::build(&endpoints, http)
@@ -51,7 +54,10 @@ impl Client {
     pub fn with_http(endpoints: &[String], http: reqwest::Client) -> Self {
         Self {
             http,
-            endpoints: endpoints.iter().map(|url| url.trim_end_matches('/').to_owned()).collect(),
+            endpoints: endpoints
+                .iter()
+                .map(|url| url.trim_end_matches('/').to_owned())
+                .collect(),
             failures: endpoints.iter().map(|_| Arc::default()).collect(),
             current: Arc::default(),
             on_warning: |_| (),
@@ -61,19 +67,26 @@ impl Client {
     /// A client of the same servers that uses the connections of `http`. [`Self::report_failure`] applies to both.
     #[must_use]
     pub fn with_connections(&self, http: reqwest::Client) -> Self {
-        Self { http, ..self.clone() }
+        Self {
+            http,
+            ..self.clone()
+        }
     }
 
     /// Passes the text of each `Warning` header to `handler`.
     #[must_use]
     pub fn on_warning(self, handler: fn(&str)) -> Self {
-        Self { on_warning: handler, ..self }
+        Self {
+            on_warning: handler,
+            ..self
+        }
     }
 
     fn build(endpoints: &[String], http: ClientBuilder) -> Result<Self, Error> {
         let http = http.connect_timeout(CONNECT_TIMEOUT).build();
-        let http =
-            http.map_err(|error| Error::Config(format!("cannot build an HTTP client: {}", chain(&error))))?;
+        let http = http.map_err(|error| {
+            Error::Config(format!("cannot build an HTTP client: {}", chain(&error)))
+        })?;
         Ok(Self::with_http(endpoints, http))
     }
 
@@ -84,7 +97,9 @@ impl Client {
 
     /// The base URL that the next request tries first; empty if there are no endpoints.
     pub fn endpoint(&self) -> &str {
-        self.endpoints.get(self.current.load(Ordering::Relaxed)).map_or("", String::as_str)
+        self.endpoints
+            .get(self.current.load(Ordering::Relaxed))
+            .map_or("", String::as_str)
     }
 
     /// One client per endpoint. These neither fail over nor retry.
@@ -108,14 +123,23 @@ impl Client {
     }
 
     pub(crate) fn unreachable(&self, source: reqwest::Error) -> Error {
-        Error::Unreachable { endpoints: self.endpoints.join(", "), source }
+        Error::Unreachable {
+            endpoints: self.endpoints.join(", "),
+            source,
+        }
     }
 }
 
 fn https_url(endpoint: &str) -> Result<String, Error> {
-    let url = if endpoint.contains("://") { endpoint.to_owned() } else { format!("https://{endpoint}") };
+    let url = if endpoint.contains("://") {
+        endpoint.to_owned()
+    } else {
+        format!("https://{endpoint}")
+    };
     if Url::parse(&url).is_ok_and(|url| url.scheme() == "https") {
         return Ok(url);
     }
-    Err(Error::Config(format!("invalid control plane URL {endpoint:?}; use https://HOST:PORT")))
+    Err(Error::Config(format!(
+        "invalid control plane URL {endpoint:?}; use https://HOST:PORT"
+    )))
 }

@@ -59,10 +59,14 @@ impl Error {
         match (Problem::deserialize(&body), body["error"].as_str()) {
             (Ok(problem), _) => Self::Problem(problem),
             // The error format of the Prometheus HTTP API.
-            (Err(_), Some(message)) => Self::Status { status, message: message.to_owned() },
-            (Err(_), None) => {
-                Self::Status { status, message: format!("the control plane responded with {status}") }
-            }
+            (Err(_), Some(message)) => Self::Status {
+                status,
+                message: message.to_owned(),
+            },
+            (Err(_), None) => Self::Status {
+                status,
+                message: format!("the control plane responded with {status}"),
+            },
         }
     }
 }

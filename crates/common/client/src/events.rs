@@ -53,14 +53,21 @@ impl EventStream {
             (response, Arc::clone(&pending_bytes)),
             |(mut response, pending)| async move {
                 let chunk = tokio::time::timeout(IDLE_TIMEOUT, response.chunk()).await?;
-                let Some(chunk) = chunk.map_err(io::Error::other)? else { return Ok(None) };
+                let Some(chunk) = chunk.map_err(io::Error::other)? else {
+                    return Ok(None);
+                };
                 if pending.fetch_add(chunk.len(), Ordering::Relaxed) > EVENT_BYTES_MAX {
-                    return Err(io::Error::other(format!("an event exceeds {EVENT_BYTES_MAX} bytes")));
+                    return Err(io::Error::other(format!(
+                        "an event exceeds {EVENT_BYTES_MAX} bytes"
+                    )));
                 }
                 Ok(Some((chunk, (response, pending))))
             },
         );
-        Self { blocks: SseByteStream::new(chunks).boxed(), pending_bytes }
+        Self {
+            blocks: SseByteStream::new(chunks).boxed(),
+            pending_bytes,
+        }
     }
 
     /// Waits for the next event. The end of the stream is [`Error::Stream`]. Cancel-safe.
@@ -69,7 +76,10 @@ impl EventStream {
             let block = block.map_err(|error| Error::Stream(error.to_string()))?;
             self.pending_bytes.store(0, Ordering::Relaxed);
             if let Some(data) = block.data {
-                return Ok(Event { name: block.event.unwrap_or_else(|| "message".to_owned()), data });
+                return Ok(Event {
+                    name: block.event.unwrap_or_else(|| "message".to_owned()),
+                    data,
+                });
             }
         }
         Err(Error::Stream("closed by the server".to_owned()))

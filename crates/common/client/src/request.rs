@@ -52,10 +52,21 @@ enum Payload {
 impl Client {
     /// Starts a request. `path` begins with `/` and may include a query string.
     pub fn request(&self, method: Method, path: &str) -> Request {
-        let timeout =
-            if method.is_safe() && self.endpoints().len() > 1 { FAILOVER_READ_TIMEOUT } else { TIMEOUT };
+        let timeout = if method.is_safe() && self.endpoints().len() > 1 {
+            FAILOVER_READ_TIMEOUT
+        } else {
+            TIMEOUT
+        };
         let (client, path) = (self.clone(), path.to_owned());
-        Request { client, method, path, query: Vec::new(), headers: Vec::new(), body: None, timeout }
+        Request {
+            client,
+            method,
+            path,
+            query: Vec::new(),
+            headers: Vec::new(),
+            body: None,
+            timeout,
+        }
     }
 
     /// Gets a JSON document.
@@ -72,7 +83,11 @@ impl Client {
     }
 
     /// Posts JSON and decodes the response.
-    pub async fn post<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<T, Error> {
+    pub async fn post<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<T, Error> {
         self.request(Method::POST, path).body(body).json().await
     }
 }
@@ -80,7 +95,8 @@ impl Client {
 impl Request {
     /// Appends a query parameter, percent-encoded.
     pub fn query(mut self, name: &str, value: impl AsRef<str>) -> Self {
-        self.query.push((name.to_owned(), value.as_ref().to_owned()));
+        self.query
+            .push((name.to_owned(), value.as_ref().to_owned()));
         self
     }
 
@@ -112,7 +128,9 @@ impl Request {
         match precondition {
             None => self,
             Some(Precondition::Absent) => self.header("if-none-match", "*"),
-            Some(Precondition::Revision(revision)) => self.header("if-match", format!("\"{revision}\"")),
+            Some(Precondition::Revision(revision)) => {
+                self.header("if-match", format!("\"{revision}\""))
+            }
         }
     }
 
@@ -124,8 +142,17 @@ impl Request {
     /// Sends the request and decodes the response. An empty body decodes as `null`.
     pub async fn json<T: DeserializeOwned>(self) -> Result<T, Error> {
         let client = self.client.clone();
-        let body = self.send().await?.bytes().await.map_err(|source| client.unreachable(source))?;
-        Ok(serde_json::from_slice(if body.is_empty() { b"null" } else { &body[..] })?)
+        let body = self
+            .send()
+            .await?
+            .bytes()
+            .await
+            .map_err(|source| client.unreachable(source))?;
+        Ok(serde_json::from_slice(if body.is_empty() {
+            b"null"
+        } else {
+            &body[..]
+        })?)
     }
 
     /// Sends the request and reads the response as server-sent events.
@@ -139,7 +166,8 @@ impl Request {
         let first = self.client.current.load(Ordering::Relaxed);
         let mut index = first;
         loop {
-            let unconfigured = || Error::Config("no control plane endpoint is configured".to_owned());
+            let unconfigured =
+                || Error::Config("no control plane endpoint is configured".to_owned());
             let request = self.build(endpoints.get(index).ok_or_else(unconfigured)?)?;
             let result = self.attempt(request, streaming).await;
             let retry = result.as_ref().is_err_and(|error| self.is_retryable(error));
@@ -165,32 +193,43 @@ impl Request {
 
     fn build(&self, endpoint: &str) -> Result<RequestBuilder, Error> {
         let url = format!("{endpoint}{}", self.path);
-        let mut url =
-            Url::parse(&url).map_err(|error| Error::Config(format!("invalid URL {url:?}: {error}")))?;
+        let mut url = Url::parse(&url)
+            .map_err(|error| Error::Config(format!("invalid URL {url:?}: {error}")))?;
         for (name, value) in &self.query {
             url.query_pairs_mut().append_pair(name, value);
         }
         let request = self.client.http.request(self.method.clone(), url);
-        let request =
-            self.headers.iter().fold(request, |request, (name, value)| request.header(*name, value));
+        let request = self.headers.iter().fold(request, |request, (name, value)| {
+            request.header(*name, value)
+        });
         match &self.body {
             None => Ok(request),
             Some(Payload::Json(Ok(body))) => Ok(request.body(body.clone())),
-            Some(Payload::Json(Err(error))) => {
-                Err(Error::Config(format!("cannot encode the request body: {error}")))
-            }
+            Some(Payload::Json(Err(error))) => Err(Error::Config(format!(
+                "cannot encode the request body: {error}"
+            ))),
             Some(Payload::File(path)) => match std::fs::File::open(path) {
                 Ok(file) => Ok(request.body(tokio::fs::File::from_std(file))),
-                Err(error) => Err(Error::Config(format!("cannot open {}: {error}", path.display()))),
+                Err(error) => Err(Error::Config(format!(
+                    "cannot open {}: {error}",
+                    path.display()
+                ))),
             },
         }
     }
 
     async fn attempt(&self, request: RequestBuilder, streaming: bool) -> Result<Response, Error> {
         // reqwest's timeout includes the body, which never ends in a stream.
-        let request = if streaming { request } else { request.timeout(self.timeout) };
+        let request = if streaming {
+            request
+        } else {
+            request.timeout(self.timeout)
+        };
         let exchange = async {
-            let response = request.send().await.map_err(|source| self.client.unreachable(source))?;
+            let response = request
+                .send()
+                .await
+                .map_err(|source| self.client.unreachable(source))?;
             for value in response.headers().get_all(reqwest::header::WARNING) {
                 let text = value
                     .as_bytes()
@@ -208,6 +247,8 @@ impl Request {
             return exchange.await;
         }
         let timed_out = |_| Error::Stream(format!("no response within {:?}", self.timeout));
-        tokio::time::timeout(self.timeout, exchange).await.map_err(timed_out)?
+        tokio::time::timeout(self.timeout, exchange)
+            .await
+            .map_err(timed_out)?
     }
 }

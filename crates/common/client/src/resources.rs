@@ -26,12 +26,22 @@ pub struct Resources<T> {
 impl Client {
     /// The resources of a kind known at compile time.
     pub fn resources<K: Kind>(&self) -> Resources<Object<K>> {
-        Resources { client: self.clone(), plural: K::PLURAL.to_owned(), dry_run: false, item: PhantomData }
+        Resources {
+            client: self.clone(),
+            plural: K::PLURAL.to_owned(),
+            dry_run: false,
+            item: PhantomData,
+        }
     }
 
     /// The resources of a kind found through discovery, as JSON.
     pub fn dynamic(&self, plural: &str) -> Resources<Value> {
-        Resources { client: self.clone(), plural: plural.to_owned(), dry_run: false, item: PhantomData }
+        Resources {
+            client: self.clone(),
+            plural: plural.to_owned(),
+            dry_run: false,
+            item: PhantomData,
+        }
     }
 }
 
@@ -56,7 +66,9 @@ impl<T: DeserializeOwned> Resources<T> {
     pub async fn list(&self, selector: Option<&str>) -> Result<Vec<T>, Error> {
         let (mut items, mut after) = (Vec::new(), None::<String>);
         loop {
-            let mut request = self.client.request(Method::GET, &format!("/v1/{}", self.plural));
+            let mut request = self
+                .client
+                .request(Method::GET, &format!("/v1/{}", self.plural));
             for (name, value) in [("selector", selector), ("after", after.as_deref())] {
                 if let Some(value) = value {
                     request = request.query(name, value);
@@ -78,7 +90,11 @@ impl<T: DeserializeOwned> Resources<T> {
         document: &impl Serialize,
         precondition: Option<Precondition>,
     ) -> Result<T, Error> {
-        self.write(Method::PUT, name)?.precondition(precondition).body(document).json().await
+        self.write(Method::PUT, name)?
+            .precondition(precondition)
+            .body(document)
+            .json()
+            .await
     }
 
     /// Deletes a resource. If the deletion is pending, returns the operation that awaits approval or the resource
@@ -88,23 +104,36 @@ impl<T: DeserializeOwned> Resources<T> {
         name: &str,
         precondition: Option<Precondition>,
     ) -> Result<Option<Value>, Error> {
-        self.write(Method::DELETE, name)?.precondition(precondition).json().await
+        self.write(Method::DELETE, name)?
+            .precondition(precondition)
+            .json()
+            .await
     }
 
     /// Watches the kind: one `snapshot` event, then `put` and `delete` events.
     pub async fn watch(&self) -> Result<EventStream, Error> {
-        self.client.request(Method::GET, "/v1/watch").query("kinds", &self.plural).events().await
+        self.client
+            .request(Method::GET, "/v1/watch")
+            .query("kinds", &self.plural)
+            .events()
+            .await
     }
 
     fn write(&self, method: Method, name: &str) -> Result<Request, Error> {
         let request = self.client.request(method, &self.path(name)?);
-        Ok(if self.dry_run { request.query("dry_run", "true") } else { request })
+        Ok(if self.dry_run {
+            request.query("dry_run", "true")
+        } else {
+            request
+        })
     }
 
     /// Rejects names that would address a different resource.
     fn path(&self, name: &str) -> Result<String, Error> {
         if name.is_empty() || name.starts_with('.') || name.contains(['/', '\\', '?', '#', '%']) {
-            return Err(Error::Config(format!("{name:?} is not a valid resource name")));
+            return Err(Error::Config(format!(
+                "{name:?} is not a valid resource name"
+            )));
         }
         Ok(format!("/v1/{}/{name}", self.plural))
     }

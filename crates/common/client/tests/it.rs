@@ -24,8 +24,10 @@ struct Server {
 impl Server {
     async fn start(responses: Vec<String>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let server =
-            Self { url: format!("http://{}", listener.local_addr().unwrap()), requests: Arc::default() };
+        let server = Self {
+            url: format!("http://{}", listener.local_addr().unwrap()),
+            requests: Arc::default(),
+        };
         let requests = Arc::clone(&server.requests);
         tokio::spawn(async move {
             let mut open = Vec::new();
@@ -33,7 +35,10 @@ impl Server {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 let mut request = Vec::with_capacity(4096);
                 stream.read_buf(&mut request).await.unwrap();
-                requests.lock().unwrap().push(String::from_utf8(request).unwrap());
+                requests
+                    .lock()
+                    .unwrap()
+                    .push(String::from_utf8(request).unwrap());
                 if !response.is_empty() && stream.write_all(response.as_bytes()).await.is_ok() {
                     open.push(stream);
                 }
@@ -87,60 +92,117 @@ async fn resends_reads_but_not_writes() {
     let crashing = Server::start(vec![String::new()]).await;
     let healthy = Server::start(vec![response(200, &json!(7))]).await;
     let client = client(&[&crashing.url, &healthy.url]);
-    assert!(matches!(client.post::<u8>("/", &()).await, Err(Error::Unreachable { .. })));
-    assert_eq!((crashing.requests().len(), healthy.requests().len()), (1, 0));
+    assert!(matches!(
+        client.post::<u8>("/", &()).await,
+        Err(Error::Unreachable { .. })
+    ));
+    assert_eq!(
+        (crashing.requests().len(), healthy.requests().len()),
+        (1, 0)
+    );
     assert_eq!(client.get::<u8>("/").await.unwrap(), 7);
 }
 
 #[tokio::test]
 async fn decodes_errors() {
-    let responses =
-        vec![problem(Code::NotFound), problem(Code::Forbidden), response(400, &json!({"error": "syntax"}))];
+    let responses = vec![
+        problem(Code::NotFound),
+        problem(Code::Forbidden),
+        response(400, &json!({"error": "syntax"})),
+    ];
     let client = client(&[&Server::start(responses).await.url]);
     assert_eq!(client.get_opt::<Value>("/").await.unwrap(), None);
     let denied = client.get_opt::<Value>("/").await;
     assert!(matches!(denied, Err(Error::Problem(problem)) if problem.code == Code::Forbidden));
-    assert_eq!(client.get::<Value>("/").await.unwrap_err().to_string(), "syntax");
+    assert_eq!(
+        client.get::<Value>("/").await.unwrap_err().to_string(),
+        "syntax"
+    );
 }
 
 #[tokio::test]
 async fn lists_all_pages() {
-    let page =
-        |item: u8, next: Option<&str>| response(200, &json!({"revision": 1, "items": [item], "next": next}));
+    let page = |item: u8, next: Option<&str>| {
+        response(200, &json!({"revision": 1, "items": [item], "next": next}))
+    };
     let server = Server::start(vec![page(1, Some("a")), page(2, None)]).await;
-    assert_eq!(client(&[&server.url]).dynamic("units").list(Some("x=y")).await.unwrap(), [1, 2]);
+    assert_eq!(
+        client(&[&server.url])
+            .dynamic("units")
+            .list(Some("x=y"))
+            .await
+            .unwrap(),
+        [1, 2]
+    );
     assert!(server.requests()[1].starts_with("GET /v1/units?selector=x%3Dy&after=a "));
 }
 
 #[tokio::test]
 async fn sends_token_precondition_and_dry_run() {
     let server = Server::start(vec!["HTTP/1.1 204 No Content\r\n\r\n".to_owned()]).await;
-    let units =
-        Client::with_token(&server.url, "t", plain_http_client()).unwrap().dynamic("units").dry_run(true);
-    assert!(matches!(units.delete("../users/a", None).await, Err(Error::Config(_))));
-    assert_eq!(units.delete("a", Some(Precondition::Revision(3))).await.unwrap(), None);
-    for part in ["DELETE /v1/units/a?dry_run=true ", "if-match: \"3\"", "authorization: Bearer t"] {
+    let units = Client::with_token(&server.url, "t", plain_http_client())
+        .unwrap()
+        .dynamic("units")
+        .dry_run(true);
+    assert!(matches!(
+        units.delete("../users/a", None).await,
+        Err(Error::Config(_))
+    ));
+    assert_eq!(
+        units
+            .delete("a", Some(Precondition::Revision(3)))
+            .await
+            .unwrap(),
+        None
+    );
+    for part in [
+        "DELETE /v1/units/a?dry_run=true ",
+        "if-match: \"3\"",
+        "authorization: Bearer t",
+    ] {
         assert!(server.requests()[0].contains(part), "{part}");
     }
 }
 
 #[tokio::test]
 async fn parses_and_bounds_events() {
-    let events =
-        ": hello\n\nevent: put\r\nid: 3\r\ndata: {\"a\":\r\ndata:1}\r\n\r\nevent: empty\n\ndata: 2\r\r";
-    let server = Server::start(vec![format!("{STREAM_HEAD}{events}data: {}", "x".repeat(66 << 20))]).await;
-    let mut stream = client(&[&server.url]).request(Method::GET, "/").events().await.unwrap();
+    let events = ": hello\n\nevent: put\r\nid: 3\r\ndata: {\"a\":\r\ndata:1}\r\n\r\nevent: empty\n\ndata: 2\r\r";
+    let server = Server::start(vec![format!(
+        "{STREAM_HEAD}{events}data: {}",
+        "x".repeat(66 << 20)
+    )])
+    .await;
+    let mut stream = client(&[&server.url])
+        .request(Method::GET, "/")
+        .events()
+        .await
+        .unwrap();
     for expected in [("put", "{\"a\":\n1}"), ("message", "2")] {
         let event = stream.next().await.unwrap();
         assert_eq!((event.name.as_str(), event.data.as_str()), expected);
     }
-    assert!(stream.next().await.unwrap_err().to_string().contains("exceeds"));
+    assert!(
+        stream
+            .next()
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("exceeds")
+    );
 }
 
 #[tokio::test]
 async fn watch_leaves_failing_endpoints() {
-    let stream = async |events: &str| Server::start(vec![format!("{STREAM_HEAD}{events}\n\n")]).await.url;
-    let failing = stream(&format!("event: problem\ndata: {}", json!(Problem::new(Code::Internal, "")))).await;
+    let stream = async |events: &str| {
+        Server::start(vec![format!("{STREAM_HEAD}{events}\n\n")])
+            .await
+            .url
+    };
+    let failing = stream(&format!(
+        "event: problem\ndata: {}",
+        json!(Problem::new(Code::Internal, ""))
+    ))
+    .await;
     let client = client(&[
         &failing,
         &stream("data: invalid").await,
@@ -157,7 +219,11 @@ async fn watch_leaves_failing_endpoints() {
             .await;
     });
     // Shorter than the idle timeout, which would also reconnect.
-    let mut next = async || tokio::time::timeout(Duration::from_secs(9), values.recv()).await.unwrap();
+    let mut next = async || {
+        tokio::time::timeout(Duration::from_secs(9), values.recv())
+            .await
+            .unwrap()
+    };
     assert_eq!(next().await, Some(1));
     hung.report_failure();
     assert_eq!(next().await, Some(2));

@@ -46,13 +46,22 @@ pub enum ChainError {
 
 /// Verifies reports, keyed by storage name, and returns them oldest first. Only the oldest may lack its
 /// predecessor.
-pub fn check(envelopes: &BTreeMap<String, Envelope>, keys: &[PublicKey]) -> Result<Vec<Report>, ChainError> {
+pub fn check(
+    envelopes: &BTreeMap<String, Envelope>,
+    keys: &[PublicKey],
+) -> Result<Vec<Report>, ChainError> {
     let mut reports = BTreeMap::new();
     for (name, envelope) in envelopes {
-        let report = |source| ChainError::Report { id: name.clone(), source };
+        let report = |source| ChainError::Report {
+            id: name.clone(),
+            source,
+        };
         let opened = envelope.verify(keys).map_err(report)?;
         if opened.id != *name {
-            return Err(ChainError::Renamed { stored_as: name.clone(), id: opened.id });
+            return Err(ChainError::Renamed {
+                stored_as: name.clone(),
+                id: opened.id,
+            });
         }
         reports.insert(name.clone(), (opened, envelope.bytes().map_err(report)?));
     }
@@ -63,13 +72,20 @@ pub fn check(envelopes: &BTreeMap<String, Envelope>, keys: &[PublicKey]) -> Resu
             && let Some((_, bytes)) = reports.get(&link.id)
         {
             if !link.digest.matches(bytes) {
-                return Err(ChainError::Changed { id: id.clone(), previous: link.id.clone() });
+                return Err(ChainError::Changed {
+                    id: id.clone(),
+                    previous: link.id.clone(),
+                });
             }
             previous = Some(link.id.clone());
         }
         if let Some(other) = next.insert(previous.clone(), id.clone()) {
             let previous = previous.unwrap_or_else(|| "a missing report".to_owned());
-            return Err(ChainError::Forked { first: other, second: id.clone(), previous });
+            return Err(ChainError::Forked {
+                first: other,
+                second: id.clone(),
+                previous,
+            });
         }
     }
     Ok(in_order(next, reports))
@@ -100,8 +116,18 @@ mod tests {
         let mut envelopes = BTreeMap::new();
         let mut previous = None;
         for (id, signer) in [("d", first), ("b", first), ("c", second), ("a", second)] {
-            let envelope = Envelope::sign(&Report { previous, ..report(id) }, signer).unwrap();
-            previous = Some(Link { id: id.to_owned(), digest: envelope.digest(signer.algorithm()).unwrap() });
+            let envelope = Envelope::sign(
+                &Report {
+                    previous,
+                    ..report(id)
+                },
+                signer,
+            )
+            .unwrap();
+            previous = Some(Link {
+                id: id.to_owned(),
+                digest: envelope.digest(signer.algorithm()).unwrap(),
+            });
             envelopes.insert(id.to_owned(), envelope);
         }
         envelopes
@@ -109,19 +135,28 @@ mod tests {
 
     #[test]
     fn orders_chain_and_detects_tampering() {
-        let (first, second) =
-            (Signer::generate(SignatureAlgorithm::Ed25519), Signer::generate(SignatureAlgorithm::Sm2));
+        let (first, second) = (
+            Signer::generate(SignatureAlgorithm::Ed25519),
+            Signer::generate(SignatureAlgorithm::Sm2),
+        );
         let keys = [first.public(), second.public()];
         let all = sample_chain(&first, &second);
         let ids = |all: &BTreeMap<_, _>| {
             check(all, &keys).map(|reports| reports.into_iter().map(|r| r.id).collect::<Vec<_>>())
         };
         assert_eq!(ids(&all).unwrap(), ["d", "b", "c", "a"]);
-        assert!(matches!(check(&all, &keys[..1]), Err(ChainError::Report { .. })));
+        assert!(matches!(
+            check(&all, &keys[..1]),
+            Err(ChainError::Report { .. })
+        ));
 
         let mut pruned = all.clone();
         pruned.remove("d");
-        assert_eq!(ids(&pruned).unwrap(), ["b", "c", "a"], "the oldest report may be pruned");
+        assert_eq!(
+            ids(&pruned).unwrap(),
+            ["b", "c", "a"],
+            "the oldest report may be pruned"
+        );
 
         let mut gap = all.clone();
         gap.remove("c");

@@ -74,7 +74,10 @@ impl Hasher {
 }
 
 fn text(algorithm: &str, bytes: &[u8]) -> Digest {
-    Digest(format!("{algorithm}:{}", data_encoding::HEXLOWER.encode(bytes)))
+    Digest(format!(
+        "{algorithm}:{}",
+        data_encoding::HEXLOWER.encode(bytes)
+    ))
 }
 
 #[cfg(test)]

@@ -57,7 +57,10 @@ impl Envelope {
         Ok(Self {
             payload_type: PAYLOAD_TYPE.to_owned(),
             payload: STANDARD.encode(payload),
-            signatures: vec![Signature { keyid: signer.public().fingerprint(), sig }],
+            signatures: vec![Signature {
+                keyid: signer.public().fingerprint(),
+                sig,
+            }],
         })
     }
 
@@ -65,10 +68,14 @@ impl Envelope {
     pub fn verify(&self, keys: &[PublicKey]) -> Result<Report, EnvelopeError> {
         let payload = self.bytes()?;
         let message = pre_auth_encoding(&self.payload_type, &payload);
-        let verified = self.signatures.iter().take(SIGNATURES_MAX).any(|signature| {
-            let bytes = STANDARD.decode(&signature.sig).unwrap_or_default();
-            keys.iter().any(|key| key.verifies(&message, &bytes))
-        });
+        let verified = self
+            .signatures
+            .iter()
+            .take(SIGNATURES_MAX)
+            .any(|signature| {
+                let bytes = STANDARD.decode(&signature.sig).unwrap_or_default();
+                keys.iter().any(|key| key.verifies(&message, &bytes))
+            });
         if !verified {
             let names: Vec<&str> = self.signatures.iter().map(|s| s.keyid.as_str()).collect();
             return Err(EnvelopeError::Signature(names.join(", ")));
@@ -79,12 +86,18 @@ impl Envelope {
     /// Parses the report without verifying its signature.
     pub fn read_unverified(&self) -> Result<Report, EnvelopeError> {
         if self.payload_type != PAYLOAD_TYPE {
-            return Err(EnvelopeError::Format(format!("unexpected payload type {:?}", self.payload_type)));
+            return Err(EnvelopeError::Format(format!(
+                "unexpected payload type {:?}",
+                self.payload_type
+            )));
         }
         let invalid = |e: serde_json::Error| EnvelopeError::Format(e.to_string());
         let report: Report = serde_json::from_slice(&self.bytes()?).map_err(invalid)?;
         if report.format != FORMAT {
-            return Err(EnvelopeError::Format(format!("unexpected format {:?}", report.format)));
+            return Err(EnvelopeError::Format(format!(
+                "unexpected format {:?}",
+                report.format
+            )));
         }
         Ok(report)
     }
@@ -96,13 +109,20 @@ impl Envelope {
 
     /// The payload as it was signed.
     pub fn bytes(&self) -> Result<Vec<u8>, EnvelopeError> {
-        STANDARD.decode(&self.payload).map_err(|e| EnvelopeError::Format(format!("the payload: {e}")))
+        STANDARD
+            .decode(&self.payload)
+            .map_err(|e| EnvelopeError::Format(format!("the payload: {e}")))
     }
 }
 
 /// DSSE's pre-authentication encoding (PAE): length-prefixed type and payload.
 fn pre_auth_encoding(payload_type: &str, payload: &[u8]) -> Vec<u8> {
-    let mut message = format!("DSSEv1 {} {payload_type} {} ", payload_type.len(), payload.len()).into_bytes();
+    let mut message = format!(
+        "DSSEv1 {} {payload_type} {} ",
+        payload_type.len(),
+        payload.len()
+    )
+    .into_bytes();
     message.extend_from_slice(payload);
     message
 }
@@ -143,7 +163,10 @@ pub(crate) mod tests {
     #[test]
     fn matches_dsse_test_vector() {
         let encoded = pre_auth_encoding("http://example.com/HelloWorld", b"hello world");
-        assert_eq!(encoded, b"DSSEv1 29 http://example.com/HelloWorld 11 hello world");
+        assert_eq!(
+            encoded,
+            b"DSSEv1 29 http://example.com/HelloWorld 11 hello world"
+        );
     }
 
     #[test]
@@ -153,15 +176,30 @@ pub(crate) mod tests {
             let envelope = Envelope::sign(&report("move-1"), &signer).unwrap();
             let keys = [other.public(), signer.public()];
             assert_eq!(envelope.verify(&keys).unwrap(), report("move-1"));
-            assert!(matches!(envelope.verify(&keys[..1]), Err(EnvelopeError::Signature(_))));
+            assert!(matches!(
+                envelope.verify(&keys[..1]),
+                Err(EnvelopeError::Signature(_))
+            ));
             assert!(envelope.verify(&[]).is_err());
 
             let forged = Envelope::sign(&report("move-2"), &other).unwrap();
-            let swapped = Envelope { payload: forged.payload, ..envelope.clone() };
-            assert!(matches!(swapped.verify(&keys[1..]), Err(EnvelopeError::Signature(_))));
-            let unsigned = Envelope { signatures: Vec::new(), ..envelope.clone() };
+            let swapped = Envelope {
+                payload: forged.payload,
+                ..envelope.clone()
+            };
+            assert!(matches!(
+                swapped.verify(&keys[1..]),
+                Err(EnvelopeError::Signature(_))
+            ));
+            let unsigned = Envelope {
+                signatures: Vec::new(),
+                ..envelope.clone()
+            };
             assert!(unsigned.verify(&keys).is_err());
-            let retyped = Envelope { payload_type: "text/plain".to_owned(), ..envelope };
+            let retyped = Envelope {
+                payload_type: "text/plain".to_owned(),
+                ..envelope
+            };
             assert!(retyped.verify(&keys).is_err());
         }
     }
@@ -173,8 +211,16 @@ pub(crate) mod tests {
             payload: "not base64 %".to_owned(),
             signatures: Vec::new(),
         };
-        assert!(garbage.read_unverified().is_err() && garbage.digest(SignatureAlgorithm::Sm2).is_err());
-        let empty = Envelope { payload: STANDARD.encode("{}"), ..garbage };
-        assert!(matches!(empty.read_unverified(), Err(EnvelopeError::Format(_))));
+        assert!(
+            garbage.read_unverified().is_err() && garbage.digest(SignatureAlgorithm::Sm2).is_err()
+        );
+        let empty = Envelope {
+            payload: STANDARD.encode("{}"),
+            ..garbage
+        };
+        assert!(matches!(
+            empty.read_unverified(),
+            Err(EnvelopeError::Format(_))
+        ));
     }
 }

@@ -45,9 +45,9 @@ impl Signer {
     /// A new key.
     pub fn generate(algorithm: SignatureAlgorithm) -> Self {
         match algorithm {
-            SignatureAlgorithm::Ed25519 => {
-                Self(Private::Ed25519(ed25519_dalek::SigningKey::from_bytes(&rand::random())))
-            }
+            SignatureAlgorithm::Ed25519 => Self(Private::Ed25519(
+                ed25519_dalek::SigningKey::from_bytes(&rand::random()),
+            )),
             SignatureAlgorithm::Sm2 => loop {
                 // One in 2^32 random values is not a valid scalar.
                 let bytes: [u8; 32] = rand::random();
@@ -69,7 +69,8 @@ impl Signer {
             return Ok(Self(Private::Ed25519(key)));
         }
         let sm2 = <sm2::SecretKey as sm2::pkcs8::DecodePrivateKey>::from_pkcs8_pem(pem).ok();
-        sm2.and_then(Self::sm2).ok_or(KeyError::Unreadable { kind: "private" })
+        sm2.and_then(Self::sm2)
+            .ok_or(KeyError::Unreadable { kind: "private" })
     }
 
     /// The key as PKCS#8 in PEM. A secret.
@@ -131,7 +132,8 @@ impl PublicKey {
         }
         let sm2 = <sm2::PublicKey as sm2::pkcs8::DecodePublicKey>::from_public_key_pem(pem).ok();
         let sm2 = sm2.and_then(|key| sm2::dsa::VerifyingKey::new(DISTID, key).ok());
-        sm2.map(|key| Self(Public::Sm2(Box::new(key)))).ok_or(KeyError::Unreadable { kind: "public" })
+        sm2.map(|key| Self(Public::Sm2(Box::new(key))))
+            .ok_or(KeyError::Unreadable { kind: "public" })
     }
 
     /// The key as a PEM-encoded `SubjectPublicKeyInfo`.
@@ -140,7 +142,8 @@ impl PublicKey {
             Public::Ed25519(key) => key.to_public_key_pem(LineEnding::LF).ok(),
             Public::Sm2(key) => {
                 let key = sm2::PublicKey::from(&**key);
-                sm2::pkcs8::EncodePublicKey::to_public_key_pem(&key, sm2::pkcs8::LineEnding::LF).ok()
+                sm2::pkcs8::EncodePublicKey::to_public_key_pem(&key, sm2::pkcs8::LineEnding::LF)
+                    .ok()
             }
         };
         pem.ok_or(KeyError::Unwritable)
@@ -179,7 +182,8 @@ impl PublicKey {
 mod tests {
     use super::*;
 
-    const ALGORITHMS: [SignatureAlgorithm; 2] = [SignatureAlgorithm::Ed25519, SignatureAlgorithm::Sm2];
+    const ALGORITHMS: [SignatureAlgorithm; 2] =
+        [SignatureAlgorithm::Ed25519, SignatureAlgorithm::Sm2];
 
     #[test]
     fn pem_round_trip() {
@@ -210,17 +214,24 @@ mod tests {
 
     #[test]
     fn rejects_invalid_pem_and_redacts_debug() {
-        assert!(Signer::from_pem("-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n").is_err());
+        assert!(
+            Signer::from_pem("-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n")
+                .is_err()
+        );
         assert!(PublicKey::from_pem("").is_err());
-        assert_eq!(format!("{:?}", Signer::generate(SignatureAlgorithm::Sm2)), "Signer(Sm2)");
+        assert_eq!(
+            format!("{:?}", Signer::generate(SignatureAlgorithm::Sm2)),
+            "Signer(Sm2)"
+        );
     }
 
     /// RFC 8032, section 7.1, test 1: the empty message.
     #[test]
     fn matches_ed25519_test_vector() {
         let secret = "9d61b19deffd5a60ba844af492ec2cc44449c5697b326919703bac031cae7f60";
-        let bytes: Vec<u8> =
-            (0..32).map(|i| u8::from_str_radix(&secret[2 * i..2 * i + 2], 16).unwrap()).collect();
+        let bytes: Vec<u8> = (0..32)
+            .map(|i| u8::from_str_radix(&secret[2 * i..2 * i + 2], 16).unwrap())
+            .collect();
         let key = ed25519_dalek::SigningKey::from_bytes(&bytes.try_into().unwrap());
         let signature = Signer(Private::Ed25519(key)).sign(b"");
         assert_eq!(signature[..4], [0xe5, 0x56, 0x43, 0x00]);

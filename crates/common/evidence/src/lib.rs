@@ -16,6 +16,6 @@ pub use digest::{Digest, Hasher};
 pub use envelope::{Envelope, EnvelopeError, Signature};
 pub use key::{KeyError, PublicKey, Signer};
 pub use report::{
-    EvidenceList, EvidenceSummary, FORMAT, Kind, Layer, Link, Load, Measurement, Outcome, Report, Requests,
-    TimelineEvent, UnitReport, Verdict, Verification,
+    EvidenceList, EvidenceSummary, FORMAT, Kind, Layer, Link, Load, Measurement, Outcome, Report,
+    Requests, TimelineEvent, UnitReport, Verdict, Verification,
 };

@@ -44,12 +44,16 @@ fn convert(ccsid: u16, sequences: &[Vec<u8>]) -> Result<Vec<Option<char>>, Strin
         })
     });
     let output = output.map_err(|error| format!("cannot run iconv: {error}; install libc-bin"))?;
-    let table: Vec<_> =
-        String::from_utf8_lossy(&output.stdout).split('\n').map(|line| line.chars().next()).collect();
+    let table: Vec<_> = String::from_utf8_lossy(&output.stdout)
+        .split('\n')
+        .map(|line| line.chars().next())
+        .collect();
     if table.len() == sequences.len() {
         Ok(table)
     } else {
-        Err(format!("iconv does not support {name}; install glibc's converters"))
+        Err(format!(
+            "iconv does not support {name}; install glibc's converters"
+        ))
     }
 }
 
@@ -60,9 +64,11 @@ impl CodePage {
             return Err(format!("the code page {ccsid} is not one of {CCSIDS:?}"));
         }
         let is_mixed = matches!(ccsid, 935 | 1388);
-        let is_special = |byte: u8| byte == LINE_FEED || is_mixed && matches!(byte, SHIFT_OUT | SHIFT_IN);
-        let bytes: Vec<Vec<u8>> =
-            (0..=255).map(|byte| if is_special(byte) { vec![] } else { vec![byte] }).collect();
+        let is_special =
+            |byte: u8| byte == LINE_FEED || is_mixed && matches!(byte, SHIFT_OUT | SHIFT_IN);
+        let bytes: Vec<Vec<u8>> = (0..=255)
+            .map(|byte| if is_special(byte) { vec![] } else { vec![byte] })
+            .collect();
         let mut single = [None; 256];
         single.copy_from_slice(&convert(ccsid, &bytes)?);
         single[usize::from(LINE_FEED)] = Some('\n');
@@ -75,21 +81,34 @@ impl CodePage {
         } else {
             Vec::new()
         };
-        let coded = double.iter().zip(0..=u16::MAX).chain(single.iter().zip(0..=u16::MAX));
-        let codes: HashMap<char, u16> =
-            coded.filter_map(|(character, code)| Some(((*character)?, code))).collect();
+        let coded = double
+            .iter()
+            .zip(0..=u16::MAX)
+            .chain(single.iter().zip(0..=u16::MAX));
+        let codes: HashMap<char, u16> = coded
+            .filter_map(|(character, code)| Some(((*character)?, code)))
+            .collect();
         let plain = std::array::from_fn(|index| {
             let character = single[index].filter(|it| {
                 matches!(it, ' '..='~') && !"\"\\".contains(*it) && usize::from(codes[it]) == index
             });
-            character.and_then(|it| u8::try_from(it).ok()).unwrap_or_default()
+            character
+                .and_then(|it| u8::try_from(it).ok())
+                .unwrap_or_default()
         });
         let is_unique = double
             .iter()
             .zip(0..=u16::MAX)
             .map(|(it, code)| it.is_some_and(|it| codes[&it] == code))
             .collect();
-        Ok(Self { ccsid, single, double, is_unique, codes, plain })
+        Ok(Self {
+            ccsid,
+            single,
+            double,
+            is_unique,
+            codes,
+            plain,
+        })
     }
 
     /// For CCSID 1388, states the edition of the table. IBM has moved 25 characters out of the private use area.
@@ -111,44 +130,70 @@ impl CodePage {
             }
             while bytes.first() != Some(&SHIFT_IN) || out.last().is_some_and(u8::is_ascii) {
                 let code = u16::from_be_bytes(bytes.split_off(..2)?.try_into().ok()?);
-                let character =
-                    self.double.get(usize::from(code))?.filter(|_| self.is_unique[usize::from(code)])?;
+                let character = self
+                    .double
+                    .get(usize::from(code))?
+                    .filter(|_| self.is_unique[usize::from(code)])?;
                 out.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
             }
-            bytes = bytes.get(1..).filter(|rest| rest.first() != Some(&SHIFT_OUT))?;
+            bytes = bytes
+                .get(1..)
+                .filter(|rest| rest.first() != Some(&SHIFT_OUT))?;
         }
         Some(())
     }
 
     /// Decodes one field. A graphic field consists of double-byte characters without shifts; any other starts unshifted.
     pub(crate) fn decode(&self, mut bytes: &[u8], is_graphic: bool) -> Result<String, String> {
-        let (mut text, mut is_shifted, can_shift) =
-            (String::new(), is_graphic, !is_graphic && !self.double.is_empty());
+        let (mut text, mut is_shifted, can_shift) = (
+            String::new(),
+            is_graphic,
+            !is_graphic && !self.double.is_empty(),
+        );
         while let [first, rest @ ..] = bytes {
             if can_shift && *first == [SHIFT_OUT, SHIFT_IN][usize::from(is_shifted)] {
                 (is_shifted, bytes) = (!is_shifted, rest);
                 continue;
             }
-            let Some((code, rest)) = bytes.split_at_checked(1 + usize::from(is_shifted)) else { break };
-            let index = code.iter().fold(0, |index, byte| index << 8 | usize::from(*byte));
-            let character =
-                if is_shifted { self.double.get(index).copied().flatten() } else { self.single[index] };
-            text.push(
-                character.ok_or_else(|| format!("{index:02X} is not a character of CCSID {}", self.ccsid))?,
-            );
+            let Some((code, rest)) = bytes.split_at_checked(1 + usize::from(is_shifted)) else {
+                break;
+            };
+            let index = code
+                .iter()
+                .fold(0, |index, byte| index << 8 | usize::from(*byte));
+            let character = if is_shifted {
+                self.double.get(index).copied().flatten()
+            } else {
+                self.single[index]
+            };
+            text.push(character.ok_or_else(|| {
+                format!("{index:02X} is not a character of CCSID {}", self.ccsid)
+            })?);
             bytes = rest;
         }
-        if is_shifted == is_graphic { Ok(text) } else { Err("a shift-in is missing".to_owned()) }
+        if is_shifted == is_graphic {
+            Ok(text)
+        } else {
+            Err("a shift-in is missing".to_owned())
+        }
     }
 
     /// The inverse of [`Self::decode`], without padding.
     pub(crate) fn encode(&self, text: &str, is_graphic: bool) -> Result<Vec<u8>, String> {
         let (mut bytes, mut is_shifted) = (Vec::new(), is_graphic);
         for character in text.chars() {
-            let code = self.codes.get(&character).filter(|code| !is_graphic || **code > 0xFF);
+            let code = self
+                .codes
+                .get(&character)
+                .filter(|code| !is_graphic || **code > 0xFF);
             let kind = if is_graphic { "double-byte " } else { "" };
             let [high, low] = code
-                .ok_or_else(|| format!("{character:?} is not a {kind}character of CCSID {}", self.ccsid))?
+                .ok_or_else(|| {
+                    format!(
+                        "{character:?} is not a {kind}character of CCSID {}",
+                        self.ccsid
+                    )
+                })?
                 .to_be_bytes();
             if is_shifted != (high != 0) {
                 bytes.push([SHIFT_OUT, SHIFT_IN][usize::from(is_shifted)]);

@@ -52,11 +52,19 @@ pub struct FieldError {
 
 impl FieldError {
     pub(crate) fn new(item: &Item, offset: usize, reason: impl Into<String>) -> Self {
-        Self { field: item.name().to_owned(), range: offset..offset + item.size, reason: reason.into() }
+        Self {
+            field: item.name().to_owned(),
+            range: offset..offset + item.size,
+            reason: reason.into(),
+        }
     }
 
     pub(crate) fn of_record(range: Range<usize>, reason: impl Into<String>) -> Self {
-        Self { field: "record".to_owned(), range, reason: reason.into() }
+        Self {
+            field: "record".to_owned(),
+            range,
+            reason: reason.into(),
+        }
     }
 
     /// Adds the subscript of an enclosing table.
@@ -71,24 +79,33 @@ impl FieldError {
 
 fn widen_binary(item: &mut Item) {
     if let Some(FieldType::Number(Number {
-        representation: Representation::Binary { is_full_range }, ..
+        representation: Representation::Binary { is_full_range },
+        ..
     })) = &mut item.field
     {
         *is_full_range = true;
     }
-    item.areas.iter_mut().flat_map(|area| &mut area.variants).for_each(widen_binary);
+    item.areas
+        .iter_mut()
+        .flat_map(|area| &mut area.variants)
+        .for_each(widen_binary);
 }
 
 impl Codec {
     /// Fails if a selection is invalid, or if the offsets of `SYNC` items would depend on the data.
-    pub fn new(layout: Layout, code_page: CodePage, options: &CodecOptions) -> Result<Self, String> {
+    pub fn new(
+        layout: Layout,
+        code_page: CodePage,
+        options: &CodecOptions,
+    ) -> Result<Self, String> {
         let mut root = layout.root;
         if options.has_full_range_binary {
             widen_binary(&mut root);
         }
         let items = root.descendants();
-        if let Some(item) =
-            items.iter().find(|it| it.follows_variable_table && it.alignment > 1 && !options.has_full_tables)
+        if let Some(item) = items
+            .iter()
+            .find(|it| it.follows_variable_table && it.alignment > 1 && !options.has_full_tables)
         {
             return Err(format!(
                 "{} has SYNC after a variable table, which is supported only for tables at their full size",
@@ -99,12 +116,23 @@ impl Codec {
             Selection::parse(text, &root, &code_page)
                 .map_err(|cause| format!("the selection {text}: {cause}"))
         };
-        let selections = options.selections.iter().map(parse).collect::<Result<_, _>>()?;
-        let (last_id, has_variants) =
-            (items.len(), items.iter().flat_map(|it| &it.areas).any(|area| area.variants.len() > 1));
+        let selections = options
+            .selections
+            .iter()
+            .map(parse)
+            .collect::<Result<_, _>>()?;
+        let (last_id, has_variants) = (
+            items.len(),
+            items
+                .iter()
+                .flat_map(|it| &it.areas)
+                .any(|area| area.variants.len() > 1),
+        );
         // The name of the only record would add nothing.
         if root.children().count() == 1
-            && root.children().all(|it| it.field.is_none() && it.entry.occurs.is_none())
+            && root
+                .children()
+                .all(|it| it.field.is_none() && it.entry.occurs.is_none())
         {
             root = root.areas.remove(0).variants.remove(0);
         }
@@ -138,13 +166,18 @@ impl Codec {
     }
 
     fn selections_of(&self, area: &Area) -> impl Iterator<Item = &Selection> {
-        self.selections.iter().filter(|it| it.area == area.variants[0].id)
+        self.selections
+            .iter()
+            .filter(|it| it.area == area.variants[0].id)
     }
 
     /// The variants of an area that a record can have.
     pub(crate) fn possible<'a>(&self, area: &'a Area) -> Vec<&'a Item> {
         let is_possible = |index| {
-            self.selections_of(area).map(|it| it.variant == index).reduce(|a, b| a || b).unwrap_or(index == 0)
+            self.selections_of(area)
+                .map(|it| it.variant == index)
+                .reduce(|a, b| a || b)
+                .unwrap_or(index == 0)
         };
         area.variants
             .iter()
@@ -169,19 +202,30 @@ impl Codec {
             } else {
                 field.offset
             };
-            if record.get(start..start + field.size).is_some_and(|bytes| selection.matches(bytes)) {
+            if record
+                .get(start..start + field.size)
+                .is_some_and(|bytes| selection.matches(bytes))
+            {
                 return Ok(&area.variants[selection.variant]);
             }
             unmatched = Some((field, start));
         }
         unmatched.map_or(Ok(&area.variants[0]), |(field, start)| {
-            Err(FieldError::new(field, start, "no selection covers its value"))
+            Err(FieldError::new(
+                field,
+                start,
+                "no selection covers its value",
+            ))
         })
     }
 
     /// The bytes that an area takes when its variant takes `used`.
     pub(crate) fn area_length(area: &Area, variant: &Item, used: usize) -> usize {
-        if area.variants.len() == 1 || matches!(variant.entry.level, 1 | 77) { used } else { area.extent() }
+        if area.variants.len() == 1 || matches!(variant.entry.level, 1 | 77) {
+            used
+        } else {
+            area.extent()
+        }
     }
 
     /// The occurrences of a table. `numbers` has the last value of each item.
@@ -190,20 +234,32 @@ impl Codec {
         numbers: &[i128],
         offset: usize,
     ) -> Result<Option<usize>, FieldError> {
-        let Some(occurs) = &item.entry.occurs else { return Ok(None) };
-        let Some(count) = item.counter.map(|id| numbers[id]) else { return Ok(Some(occurs.max)) };
-        let valid = usize::try_from(count).ok().filter(|count| (occurs.min..=occurs.max).contains(count));
+        let Some(occurs) = &item.entry.occurs else {
+            return Ok(None);
+        };
+        let Some(count) = item.counter.map(|id| numbers[id]) else {
+            return Ok(Some(occurs.max));
+        };
+        let valid = usize::try_from(count)
+            .ok()
+            .filter(|count| (occurs.min..=occurs.max).contains(count));
         let reason = || {
             format!(
                 "{} is {count}, which is not between {} and {}",
                 occurs.depending_on[0], occurs.min, occurs.max
             )
         };
-        valid.map(Some).ok_or_else(|| FieldError::new(item, offset, reason()))
+        valid
+            .map(Some)
+            .ok_or_else(|| FieldError::new(item, offset, reason()))
     }
 
     /// The bytes that a table takes when its occurrences take `used`.
     pub(crate) fn table_length(&self, item: &Item, used: usize) -> usize {
-        if self.has_full_tables { item.extent() } else { used }
+        if self.has_full_tables {
+            item.extent()
+        } else {
+            used
+        }
     }
 }

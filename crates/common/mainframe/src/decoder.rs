@@ -27,7 +27,12 @@ fn close(out: &mut Vec<u8>, bracket: u8) {
 
 impl<'a> Decoder<'a> {
     pub(crate) fn new(codec: &'a Codec) -> Self {
-        Self { codec, numbers: vec![0; codec.last_id + 1], position: 0, irregular: Vec::new() }
+        Self {
+            codec,
+            numbers: vec![0; codec.last_id + 1],
+            position: 0,
+            irregular: Vec::new(),
+        }
     }
 
     /// Appends the record's object. A variable record must have the length that its content implies.
@@ -44,7 +49,10 @@ impl<'a> Decoder<'a> {
             if record.len() > length || !self.codec.has_variants {
                 return Err(FieldError::of_record(
                     0..record.len(),
-                    format!("it has {} bytes, but its fields take {length}", record.len()),
+                    format!(
+                        "it has {} bytes, but its fields take {length}",
+                        record.len()
+                    ),
                 ));
             }
             let _ = write!(out, "\"{LENGTH_KEY}\":{},", record.len());
@@ -98,7 +106,9 @@ impl<'a> Decoder<'a> {
     ) -> Result<usize, FieldError> {
         let count = Codec::occurrences(item, &self.numbers, offset)?;
         if item.is_filler() {
-            return Ok(self.codec.table_length(item, item.size * count.unwrap_or(1)));
+            return Ok(self
+                .codec
+                .table_length(item, item.size * count.unwrap_or(1)));
         }
         out.push(b'"');
         out.extend_from_slice(item.name().as_bytes());
@@ -107,7 +117,9 @@ impl<'a> Decoder<'a> {
         if let Some(count) = count {
             out.push(b'[');
             for index in 0..count {
-                used += self.occurrence(item, record, offset + used, out).map_err(|error| error.at(index))?;
+                used += self
+                    .occurrence(item, record, offset + used, out)
+                    .map_err(|error| error.at(index))?;
                 out.push(b',');
             }
             close(out, b']');
@@ -128,14 +140,19 @@ impl<'a> Decoder<'a> {
         if let Some(field) = &item.field {
             let range = offset..offset + item.size;
             let bytes = record.get(range.clone()).ok_or_else(|| {
-                FieldError::new(item, offset, format!("the record ends after {} bytes", record.len()))
+                FieldError::new(
+                    item,
+                    offset,
+                    format!("the record ends after {} bytes", record.len()),
+                )
             })?;
             let decoded = field
                 .decode(bytes, &self.codec.code_page, out)
                 .map_err(|reason| FieldError::new(item, offset, reason))?;
             self.skip_to(offset, record);
             (self.numbers[item.id], self.position) = (decoded.number, range.end);
-            self.irregular.extend((!decoded.is_canonical).then_some(range));
+            self.irregular
+                .extend((!decoded.is_canonical).then_some(range));
             return Ok(item.size);
         }
         let mut saved = 0;
@@ -143,8 +160,8 @@ impl<'a> Decoder<'a> {
         for area in &item.areas {
             let start = offset + area.variants[0].offset - item.offset - saved;
             let variant = self.codec.select(area, record, start)?;
-            saved +=
-                area.extent() - Codec::area_length(area, variant, self.item(variant, record, start, out)?);
+            saved += area.extent()
+                - Codec::area_length(area, variant, self.item(variant, record, start, out)?);
         }
         close(out, b'}');
         Ok(item.size - saved)

@@ -12,19 +12,31 @@ pub(crate) struct EditedPicture {
 impl EditedPicture {
     pub(crate) fn new(symbols: Vec<char>, is_blank_when_zero: bool) -> Self {
         let first = |symbol: char| symbols.iter().position(|it| *it == symbol);
-        let is_repeated = |symbol: &char| first(*symbol) != symbols.iter().rposition(|it| it == symbol);
-        let floating = "$+-".chars().find(is_repeated).and_then(|symbol| Some((symbol, first(symbol)?)));
-        Self { symbols, floating, is_blank_when_zero }
+        let is_repeated =
+            |symbol: &char| first(*symbol) != symbols.iter().rposition(|it| it == symbol);
+        let floating = "$+-"
+            .chars()
+            .find(is_repeated)
+            .and_then(|symbol| Some((symbol, first(symbol)?)));
+        Self {
+            symbols,
+            floating,
+            is_blank_when_zero,
+        }
     }
 
     fn is_digit(&self, index: usize) -> bool {
         let symbol = self.symbols[index];
         "9Z*".contains(symbol)
-            || self.floating.is_some_and(|(floating, first)| symbol == floating && index != first)
+            || self
+                .floating
+                .is_some_and(|(floating, first)| symbol == floating && index != first)
     }
 
     fn widths(&self) -> impl Iterator<Item = usize> {
-        self.symbols.iter().map(|symbol| usize::from(*symbol != 'V') + usize::from("CD".contains(*symbol)))
+        self.symbols
+            .iter()
+            .map(|symbol| usize::from(*symbol != 'V') + usize::from("CD".contains(*symbol)))
     }
 
     pub(crate) fn size(&self) -> usize {
@@ -32,7 +44,9 @@ impl EditedPicture {
     }
 
     pub(crate) fn digits(&self) -> usize {
-        (0..self.symbols.len()).filter(|index| self.is_digit(*index)).count()
+        (0..self.symbols.len())
+            .filter(|index| self.is_digit(*index))
+            .count()
     }
 
     /// The digits that are printed even if they are leading zeros.
@@ -53,12 +67,29 @@ impl EditedPicture {
 
     /// The text that a `MOVE` of the unscaled value produces. The value must fit.
     pub(crate) fn edit(&self, value: i128) -> String {
-        let fill = if self.symbols.contains(&'*') { '*' } else { ' ' };
+        let fill = if self.symbols.contains(&'*') {
+            '*'
+        } else {
+            ' '
+        };
         if value == 0 && (self.is_blank_when_zero || !self.symbols.contains(&'9')) {
             let filled = |(symbol, width)| {
-                std::iter::repeat_n(if fill == '*' && symbol == '.' { '.' } else { fill }, width)
+                std::iter::repeat_n(
+                    if fill == '*' && symbol == '.' {
+                        '.'
+                    } else {
+                        fill
+                    },
+                    width,
+                )
             };
-            return self.symbols.iter().copied().zip(self.widths()).flat_map(filled).collect();
+            return self
+                .symbols
+                .iter()
+                .copied()
+                .zip(self.widths())
+                .flat_map(filled)
+                .collect();
         }
         let inserted = |symbol: char| match (symbol, value < 0) {
             ('+' | '-', true) => '-',
@@ -70,7 +101,9 @@ impl EditedPicture {
             (all.chars(), String::new(), true, false);
         for (index, symbol) in self.symbols.iter().copied().enumerate() {
             let digit = self.is_digit(index).then(|| digits.next()).flatten();
-            let is_floating = self.floating.is_some_and(|(floating, _)| floating == symbol);
+            let is_floating = self
+                .floating
+                .is_some_and(|(floating, _)| floating == symbol);
             if is_suppressing && ("9.V".contains(symbol) || digit.is_some_and(|it| it != '0')) {
                 is_suppressing = false;
                 if let Some((floating, _)) = self.floating.filter(|_| has_started) {
@@ -100,7 +133,11 @@ impl EditedPicture {
                 value = value * 10 + i128::from(character?.to_digit(10).unwrap_or_default());
             }
         }
-        let value = if text.contains(['-', 'C', 'D']) { -value } else { value };
+        let value = if text.contains(['-', 'C', 'D']) {
+            -value
+        } else {
+            value
+        };
         (self.edit(value) == text).then_some(value)
     }
 }

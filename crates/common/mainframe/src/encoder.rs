@@ -25,19 +25,38 @@ pub(crate) fn encode(
     let [bytes, length, _] = [BYTES_KEY, LENGTH_KEY, BLOCK_KEY].map(|key| object.remove(key));
     let build = |object: &Value| {
         let record = vec![SPACE; fixed_length.unwrap_or(codec.record_length())];
-        let mut encoder =
-            Encoder { codec, record, numbers: vec![-1; codec.last_id + 1], choices: Vec::new() };
-        encoder.occurrence(&codec.root, object, 0).map(|implied| (encoder, implied))
+        let mut encoder = Encoder {
+            codec,
+            record,
+            numbers: vec![-1; codec.last_id + 1],
+            choices: Vec::new(),
+        };
+        encoder
+            .occurrence(&codec.root, object, 0)
+            .map(|implied| (encoder, implied))
     };
-    let (Encoder { mut record, choices, .. }, implied) = build(&Value::Object(object))?;
+    let (
+        Encoder {
+            mut record,
+            choices,
+            ..
+        },
+        implied,
+    ) = build(&Value::Object(object))?;
     let original = (bytes.is_some() || length.is_some()).then(|| record.clone());
-    let stated = length.and_then(|it| usize::try_from(it.as_u64()?).ok()).filter(|it| *it <= implied);
+    let stated = length
+        .and_then(|it| usize::try_from(it.as_u64()?).ok())
+        .filter(|it| *it <= implied);
     record.truncate(fixed_length.or(stated).unwrap_or(implied));
     let is_restored = bytes.is_none_or(|bytes| restore(&mut record, &bytes).is_some());
     for (area, offset, id) in choices {
         let selected = codec.select(area, &record, offset)?;
         if selected.id != id {
-            return Err(FieldError::new(selected, offset, "the record must have this item; see --select"));
+            return Err(FieldError::new(
+                selected,
+                offset,
+                "the record must have this item; see --select",
+            ));
         }
     }
     // Restored bytes must not override a value that was edited since.
@@ -47,7 +66,9 @@ pub(crate) fn encode(
             .values(&record, &mut text)
             .ok()
             .and_then(|_| serde_json::from_slice(&text).ok());
-        values.and_then(|values| build(&values).ok()).is_some_and(|(again, _)| again.record == original)
+        values
+            .and_then(|values| build(&values).ok())
+            .is_some_and(|(again, _)| again.record == original)
     };
     if is_restored && original.is_none_or(has_same_values) {
         return Ok(record);
@@ -61,60 +82,103 @@ pub(crate) fn encode(
 /// Each member is an offset with hexadecimal bytes, or with one byte and a count as in `00*12`.
 fn restore(record: &mut [u8], patches: &Value) -> Option<()> {
     for (offset, text) in patches.as_object()? {
-        let (text, count) = text.as_str().map(|text| text.split_once('*').unwrap_or((text, "1")))?;
-        let bytes = HEXUPPER_PERMISSIVE.decode(text.as_bytes()).ok().filter(|it| !it.is_empty())?;
+        let (text, count) = text
+            .as_str()
+            .map(|text| text.split_once('*').unwrap_or((text, "1")))?;
+        let bytes = HEXUPPER_PERMISSIVE
+            .decode(text.as_bytes())
+            .ok()
+            .filter(|it| !it.is_empty())?;
         let target = record
             .get_mut(offset.parse::<usize>().ok()?..)?
             .get_mut(..bytes.len().checked_mul(count.parse().ok()?)?)?;
-        target.chunks_mut(bytes.len()).for_each(|chunk| chunk.copy_from_slice(&bytes));
+        target
+            .chunks_mut(bytes.len())
+            .for_each(|chunk| chunk.copy_from_slice(&bytes));
     }
     Some(())
 }
 
 impl<'a> Encoder<'a> {
-    fn item(&mut self, item: &'a Item, value: Option<&Value>, offset: usize) -> Result<usize, FieldError> {
+    fn item(
+        &mut self,
+        item: &'a Item,
+        value: Option<&Value>,
+        offset: usize,
+    ) -> Result<usize, FieldError> {
         let used = match (Codec::occurrences(item, &self.numbers, offset)?, value) {
             (count, _) if item.is_filler() => item.size * count.unwrap_or(1),
             (_, None) => return Err(FieldError::new(item, offset, "it is missing")),
             (None, Some(value)) => self.occurrence(item, value, offset)?,
             (Some(count), Some(Value::Array(values))) if values.len() == count => {
                 let add = |used, (index, value)| {
-                    Ok(used + self.occurrence(item, value, offset + used).map_err(|error| error.at(index))?)
+                    Ok(used
+                        + self
+                            .occurrence(item, value, offset + used)
+                            .map_err(|error| error.at(index))?)
                 };
                 values.iter().enumerate().try_fold(0, add)?
             }
             (Some(count), _) => {
-                return Err(FieldError::new(item, offset, format!("it must be an array of {count} values")));
+                return Err(FieldError::new(
+                    item,
+                    offset,
+                    format!("it must be an array of {count} values"),
+                ));
             }
         };
         Ok(self.codec.table_length(item, used))
     }
 
-    fn occurrence(&mut self, item: &'a Item, value: &Value, offset: usize) -> Result<usize, FieldError> {
+    fn occurrence(
+        &mut self,
+        item: &'a Item,
+        value: &Value,
+        offset: usize,
+    ) -> Result<usize, FieldError> {
         let error = |reason: String| FieldError::new(item, offset, reason);
         if let Some(field) = &item.field {
             self.numbers[item.id] = field
-                .encode(value, &self.codec.code_page, &mut self.record[offset..offset + item.size])
+                .encode(
+                    value,
+                    &self.codec.code_page,
+                    &mut self.record[offset..offset + item.size],
+                )
                 .map_err(error)?;
             return Ok(item.size);
         }
-        let (object, mut saved, mut known) =
-            (value.as_object().ok_or_else(|| error("it must be an object".to_owned()))?, 0, Vec::new());
+        let (object, mut saved, mut known) = (
+            value
+                .as_object()
+                .ok_or_else(|| error("it must be an object".to_owned()))?,
+            0,
+            Vec::new(),
+        );
         for area in &item.areas {
             let start = offset + area.variants[0].offset - item.offset - saved;
-            let present = area.variants.iter().find(|it| !it.is_filler() && object.contains_key(it.name()));
+            let present = area
+                .variants
+                .iter()
+                .find(|it| !it.is_filler() && object.contains_key(it.name()));
             let variant = present
                 .or_else(|| area.variants.iter().find(|it| it.is_filler()))
                 .unwrap_or(&area.variants[0]);
-            self.choices.extend((area.variants.len() > 1).then_some((area, start, variant.id)));
+            self.choices
+                .extend((area.variants.len() > 1).then_some((area, start, variant.id)));
             known.extend(present.map(Item::name));
             saved += area.extent()
-                - Codec::area_length(area, variant, self.item(variant, object.get(variant.name()), start)?);
+                - Codec::area_length(
+                    area,
+                    variant,
+                    self.item(variant, object.get(variant.name()), start)?,
+                );
         }
         match object.keys().find(|key| !known.contains(&key.as_str())) {
             Some(key) => Err(FieldError {
                 field: key.clone(),
-                ..error("it is not in the layout, or shares its storage with another member".to_owned())
+                ..error(
+                    "it is not in the layout, or shares its storage with another member".to_owned(),
+                )
             }),
             None => Ok(item.size - saved),
         }

@@ -9,7 +9,10 @@ use crate::number::{Number, Representation};
 /// What an elementary item holds.
 #[derive(Debug, Clone)]
 pub(crate) enum FieldType {
-    Text { encoding: TextEncoding, is_justified: bool },
+    Text {
+        encoding: TextEncoding,
+        is_justified: bool,
+    },
     Number(Number),
     Float,
 }
@@ -61,9 +64,18 @@ fn append_plain(mut bytes: &[u8], code_page: &CodePage, out: &mut Vec<u8>) -> bo
 impl FieldType {
     pub(crate) fn describe(&self) -> &'static str {
         match self {
-            Self::Text { encoding: TextEncoding::Alphanumeric, .. } => "text",
-            Self::Text { encoding: TextEncoding::Graphic, .. } => "graphic",
-            Self::Text { encoding: TextEncoding::National, .. } => "national",
+            Self::Text {
+                encoding: TextEncoding::Alphanumeric,
+                ..
+            } => "text",
+            Self::Text {
+                encoding: TextEncoding::Graphic,
+                ..
+            } => "graphic",
+            Self::Text {
+                encoding: TextEncoding::National,
+                ..
+            } => "national",
             Self::Float => "float",
             Self::Number(number) => match number.representation {
                 Representation::Zoned { .. } => "zoned",
@@ -82,20 +94,33 @@ impl FieldType {
         out: &mut Vec<u8>,
     ) -> Result<Decoded, String> {
         let value = match self {
-            Self::Text { encoding: TextEncoding::Alphanumeric, is_justified: false }
-                if append_plain(bytes, code_page, out) =>
-            {
-                return Ok(Decoded { number: 0, is_canonical: true });
+            Self::Text {
+                encoding: TextEncoding::Alphanumeric,
+                is_justified: false,
+            } if append_plain(bytes, code_page, out) => {
+                return Ok(Decoded {
+                    number: 0,
+                    is_canonical: true,
+                });
             }
-            Self::Text { encoding, is_justified } => {
+            Self::Text {
+                encoding,
+                is_justified,
+            } => {
                 let text = if *encoding == TextEncoding::National {
-                    let units: Vec<u16> =
-                        bytes.chunks_exact(2).map(|pair| u16::from_be_bytes([pair[0], pair[1]])).collect();
+                    let units: Vec<u16> = bytes
+                        .chunks_exact(2)
+                        .map(|pair| u16::from_be_bytes([pair[0], pair[1]]))
+                        .collect();
                     String::from_utf16(&units).map_err(|_| "it is not UTF-16")?
                 } else {
                     code_page.decode(bytes, *encoding == TextEncoding::Graphic)?
                 };
-                let space = if *encoding == TextEncoding::Graphic { '\u{3000}' } else { ' ' };
+                let space = if *encoding == TextEncoding::Graphic {
+                    '\u{3000}'
+                } else {
+                    ' '
+                };
                 Value::from(if *is_justified {
                     text.trim_start_matches(space)
                 } else {
@@ -117,7 +142,10 @@ impl FieldType {
                 out.extend(quote);
                 number.format(value, out);
                 out.extend(quote);
-                return Ok(Decoded { number: value, is_canonical });
+                return Ok(Decoded {
+                    number: value,
+                    is_canonical,
+                });
             }
         };
         append(&value, out);
@@ -136,35 +164,54 @@ impl FieldType {
         bytes: &mut [u8],
     ) -> Result<i128, String> {
         match (self, value) {
-            (Self::Text { encoding, is_justified }, Value::String(text)) => {
+            (
+                Self::Text {
+                    encoding,
+                    is_justified,
+                },
+                Value::String(text),
+            ) => {
                 let (encoded, space) = match encoding {
-                    TextEncoding::National => {
-                        (text.encode_utf16().flat_map(u16::to_be_bytes).collect(), [0, b' '])
-                    }
-                    _ => (code_page.encode(text, *encoding == TextEncoding::Graphic)?, [SPACE; 2]),
+                    TextEncoding::National => (
+                        text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+                        [0, b' '],
+                    ),
+                    _ => (
+                        code_page.encode(text, *encoding == TextEncoding::Graphic)?,
+                        [SPACE; 2],
+                    ),
                 };
-                let padding = bytes
-                    .len()
-                    .checked_sub(encoded.len())
-                    .ok_or_else(|| format!("it needs {} bytes, and has {}", encoded.len(), bytes.len()))?;
+                let padding = bytes.len().checked_sub(encoded.len()).ok_or_else(|| {
+                    format!("it needs {} bytes, and has {}", encoded.len(), bytes.len())
+                })?;
                 for (index, byte) in bytes.iter_mut().enumerate() {
                     *byte = space[index % 2];
                 }
-                bytes[if *is_justified { padding } else { 0 }..][..encoded.len()].copy_from_slice(&encoded);
+                bytes[if *is_justified { padding } else { 0 }..][..encoded.len()]
+                    .copy_from_slice(&encoded);
                 Ok(0)
             }
             (Self::Text { .. }, _) => Err("it must be a string".to_owned()),
-            (Self::Float, _) if value.as_f64().is_some_and(|value| float::write(value, bytes)) => Ok(0),
+            (Self::Float, _)
+                if value
+                    .as_f64()
+                    .is_some_and(|value| float::write(value, bytes)) =>
+            {
+                Ok(0)
+            }
             (Self::Float, _) => {
                 Err("it must be a number within the range of hexadecimal floating point".to_owned())
             }
             (Self::Number(number), _) => {
                 let value = match value {
                     Value::String(text) => number.parse(text)?,
-                    Value::Number(integer) if !integer.is_f64() => number.parse(&integer.to_string())?,
+                    Value::Number(integer) if !integer.is_f64() => {
+                        number.parse(&integer.to_string())?
+                    }
                     _ => {
                         return Err(
-                            r#"it must be an integer, or a decimal in a string such as "12.50""#.to_owned()
+                            r#"it must be an integer, or a decimal in a string such as "12.50""#
+                                .to_owned(),
                         );
                     }
                 };

@@ -29,12 +29,19 @@ pub struct Framing {
 
 impl Framing {
     pub(crate) fn fixed_length(self) -> Option<usize> {
-        if let RecordFormat::Fixed(length) = self.format { Some(length) } else { None }
+        if let RecordFormat::Fixed(length) = self.format {
+            Some(length)
+        } else {
+            None
+        }
     }
 
     /// Fails if a file of this size cannot consist of whole records.
     pub fn check_size(self, size: u64) -> Result<(), String> {
-        match self.fixed_length().and_then(|length| Some((length, size.checked_rem(length as u64)?))) {
+        match self
+            .fixed_length()
+            .and_then(|length| Some((length, size.checked_rem(length as u64)?)))
+        {
             Some((length, remainder @ 1..)) => Err(format!(
                 "the file's {size} bytes are not a multiple of the record length {length}: {remainder} remain"
             )),
@@ -47,7 +54,11 @@ impl Framing {
             .ok()
             .filter(|it| *it <= 0x7FFF);
         let length = length.ok_or_else(|| io::Error::other("a variable record exceeds 32 KiB"))?;
-        let [first, second] = if self.is_little_endian { length.to_le_bytes() } else { length.to_be_bytes() };
+        let [first, second] = if self.is_little_endian {
+            length.to_le_bytes()
+        } else {
+            length.to_be_bytes()
+        };
         Ok([first, second, 0, 0])
     }
 }
@@ -64,21 +75,32 @@ pub(crate) struct RecordReader<R> {
 
 impl<R: io::BufRead> RecordReader<R> {
     pub(crate) fn new(input: R, framing: Framing, length_max: usize) -> Self {
-        Self { input, framing, length_max, position: 0, block_remaining: 0, starts_block: false }
+        Self {
+            input,
+            framing,
+            length_max,
+            position: 0,
+            block_remaining: 0,
+            starts_block: false,
+        }
     }
 
     fn invalid(&self, cause: impl std::fmt::Display) -> io::Error {
         io::Error::new(
             ErrorKind::InvalidData,
-            format!("at byte {}: {cause}; check the record format", self.position),
+            format!(
+                "at byte {}: {cause}; check the record format",
+                self.position
+            ),
         )
     }
 
     fn fill(&mut self, buffer: &mut [u8]) -> io::Result<()> {
         Read::read_exact(&mut self.input, buffer).map_err(|error| match error.kind() {
-            ErrorKind::UnexpectedEof => {
-                self.invalid(format_args!("the file ends within the next {} bytes", buffer.len()))
-            }
+            ErrorKind::UnexpectedEof => self.invalid(format_args!(
+                "the file ends within the next {} bytes",
+                buffer.len()
+            )),
             _ => error,
         })
     }
@@ -87,10 +109,13 @@ impl<R: io::BufRead> RecordReader<R> {
     fn length(&mut self, kind: &str, max: usize) -> io::Result<usize> {
         let mut word = [0; WORD];
         self.fill(&mut word)?;
-        let length = if self.framing.is_little_endian { u16::from_le_bytes } else { u16::from_be_bytes }([
-            word[0], word[1],
-        ]);
-        let length = usize::from(length).checked_sub(WORD * usize::from(!self.framing.excludes_header));
+        let length = if self.framing.is_little_endian {
+            u16::from_le_bytes
+        } else {
+            u16::from_be_bytes
+        }([word[0], word[1]]);
+        let length =
+            usize::from(length).checked_sub(WORD * usize::from(!self.framing.excludes_header));
         let length = length.filter(|length| (1..=max).contains(length) && word[2..] == [0, 0]);
         let length = length.ok_or_else(|| {
             self.invalid(format_args!(
@@ -115,8 +140,11 @@ impl<R: io::BufRead> RecordReader<R> {
                 if self.starts_block {
                     self.block_remaining = self.length("block", BLOCK_MAX)?;
                 }
-                let length =
-                    self.length("record", self.length_max.min(self.block_remaining.saturating_sub(WORD)))?;
+                let length = self.length(
+                    "record",
+                    self.length_max
+                        .min(self.block_remaining.saturating_sub(WORD)),
+                )?;
                 self.block_remaining -= WORD + length;
                 length
             }
@@ -136,15 +164,22 @@ pub(crate) struct RecordWriter<W> {
 
 impl<W: Write> RecordWriter<W> {
     pub(crate) fn new(output: W, framing: Framing) -> Self {
-        Self { output, framing, block: Vec::new() }
+        Self {
+            output,
+            framing,
+            block: Vec::new(),
+        }
     }
 
     pub(crate) fn write(&mut self, record: &[u8], starts_block: bool) -> io::Result<()> {
         if starts_block || self.block.len() + record.len() + 2 * WORD > BLOCK_MAX {
             self.end_block()?;
         }
-        let target: &mut dyn Write =
-            if self.framing.format == RecordFormat::Blocked { &mut self.block } else { &mut self.output };
+        let target: &mut dyn Write = if self.framing.format == RecordFormat::Blocked {
+            &mut self.block
+        } else {
+            &mut self.output
+        };
         if self.framing.fixed_length().is_none() {
             target.write_all(&self.framing.word(record.len())?)?;
         }
@@ -153,7 +188,8 @@ impl<W: Write> RecordWriter<W> {
 
     fn end_block(&mut self) -> io::Result<()> {
         if !self.block.is_empty() {
-            self.output.write_all(&self.framing.word(self.block.len())?)?;
+            self.output
+                .write_all(&self.framing.word(self.block.len())?)?;
             self.output.write_all(&std::mem::take(&mut self.block))?;
         }
         Ok(())

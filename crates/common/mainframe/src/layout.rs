@@ -48,7 +48,8 @@ impl Item {
     }
 
     pub(crate) fn extent(&self) -> usize {
-        self.size.saturating_mul(self.entry.occurs.as_ref().map_or(1, |occurs| occurs.max))
+        self.size
+            .saturating_mul(self.entry.occurs.as_ref().map_or(1, |occurs| occurs.max))
     }
 
     pub(crate) fn is_filler(&self) -> bool {
@@ -61,13 +62,20 @@ impl Item {
 
     /// The item and all below it, in order.
     pub(crate) fn descendants(&self) -> Vec<&Self> {
-        [self].into_iter().chain(self.children().flat_map(Self::descendants)).collect()
+        [self]
+            .into_iter()
+            .chain(self.children().flat_map(Self::descendants))
+            .collect()
     }
 }
 
 impl Area {
     pub(crate) fn extent(&self) -> usize {
-        self.variants.iter().map(Item::extent).max().unwrap_or_default()
+        self.variants
+            .iter()
+            .map(Item::extent)
+            .max()
+            .unwrap_or_default()
     }
 }
 
@@ -117,10 +125,9 @@ impl Builder {
     /// Reads the items below `group`, whose offset is set, and sets its size.
     fn fill(&mut self, group: &mut Item, inherited: &Description) -> Result<(), CopybookError> {
         let mut end = group.offset;
-        while let Some(entry) = self
-            .entries
-            .next_if(|it| it.level > group.entry.level && (it.level != 77 || group.entry.level == 0))
-        {
+        while let Some(entry) = self.entries.next_if(|it| {
+            it.level > group.entry.level && (it.level != 77 || group.entry.level == 0)
+        }) {
             if entry.level == 66 {
                 self.renames.push(entry);
                 continue;
@@ -128,16 +135,22 @@ impl Builder {
             // Records implicitly redefine one another.
             let is_record = matches!(entry.level, 1 | 77) && !group.areas.is_empty();
             let area = group.areas.last().filter(|area| {
-                is_record || area.variants.iter().any(|it| Some(it.name()) == entry.redefines.as_deref())
+                is_record
+                    || area
+                        .variants
+                        .iter()
+                        .any(|it| Some(it.name()) == entry.redefines.as_deref())
             });
             if let (None, Some(name), 2..) = (area, &entry.redefines, entry.level) {
-                return Err(entry
-                    .start
-                    .error(format!("{} redefines {name}, which does not directly precede it", entry.name)));
+                return Err(entry.start.error(format!(
+                    "{} redefines {name}, which does not directly precede it",
+                    entry.name
+                )));
             }
             let shared = area.map(|area| area.variants[0].offset);
             let item = self.item(entry, shared.unwrap_or(end), group, inherited)?;
-            let error = |cause: &str| Err(item.entry.start.error(format!("{} {cause}", item.name())));
+            let error =
+                |cause: &str| Err(item.entry.start.error(format!("{} {cause}", item.name())));
             if !item.is_filler() && group.children().any(|other| other.name() == item.name()) {
                 return error("is declared twice in its group");
             } else if shared.is_some_and(|offset| offset != item.offset) {
@@ -145,11 +158,15 @@ impl Builder {
             } else if item.offset.saturating_add(item.extent()) > SIZE_MAX {
                 return error("ends beyond 1 MiB");
             }
-            (end, group.alignment) =
-                (end.max(item.offset + item.extent()), group.alignment.max(item.alignment));
+            (end, group.alignment) = (
+                end.max(item.offset + item.extent()),
+                group.alignment.max(item.alignment),
+            );
             match group.areas.last_mut().filter(|_| shared.is_some()) {
                 Some(area) => area.variants.push(item),
-                None => group.areas.push(Area { variants: vec![item] }),
+                None => group.areas.push(Area {
+                    variants: vec![item],
+                }),
             }
         }
         group.size = end - group.offset;
@@ -172,8 +189,10 @@ impl Builder {
             is_justified: entry.is_justified,
             is_blank_when_zero: entry.is_blank_when_zero,
         };
-        let (is_in_table, follows_variable_table) =
-            (group.is_in_table || entry.occurs.is_some(), self.has_variable_table);
+        let (is_in_table, follows_variable_table) = (
+            group.is_in_table || entry.occurs.is_some(),
+            self.has_variable_table,
+        );
         let mut item = Item {
             entry,
             id: self.count,
@@ -189,8 +208,10 @@ impl Builder {
             item.conditions.push(condition);
         }
         self.path.insert(0, item.name().to_owned());
-        let has_children =
-            self.entries.peek().is_some_and(|next| next.level > item.entry.level && next.level < 50);
+        let has_children = self
+            .entries
+            .peek()
+            .is_some_and(|next| next.level > item.entry.level && next.level < 50);
         if has_children && item.entry.picture.is_empty() {
             self.fill(&mut item, &description)?;
             if item.entry.occurs.is_some() {
@@ -205,14 +226,13 @@ impl Builder {
             } else {
                 description.resolve()
             };
-            let (field, size) =
-                resolved.map_err(|cause| item.entry.start.error(format!("{}: {cause}", item.name())))?;
+            let (field, size) = resolved
+                .map_err(|cause| item.entry.start.error(format!("{}: {cause}", item.name())))?;
             item.alignment = match &field {
-                FieldType::Number(Number { representation: Representation::Binary { .. }, .. })
-                    if item.entry.is_synchronized =>
-                {
-                    size.min(4)
-                }
+                FieldType::Number(Number {
+                    representation: Representation::Binary { .. },
+                    ..
+                }) if item.entry.is_synchronized => size.min(4),
                 FieldType::Float if item.entry.is_synchronized => size,
                 _ => 1,
             };
@@ -232,7 +252,8 @@ impl Builder {
 
     /// The nearest preceding integer with the name in `DEPENDING ON`.
     fn counter(&self, entry: &Entry) -> Result<Option<usize>, CopybookError> {
-        let Some(names @ [name, ..]) = entry.occurs.as_ref().map(|it| it.depending_on.as_slice()) else {
+        let Some(names @ [name, ..]) = entry.occurs.as_ref().map(|it| it.depending_on.as_slice())
+        else {
             return Ok(None);
         };
         let found = self
@@ -240,15 +261,25 @@ impl Builder {
             .iter()
             .rev()
             .find(|(path, _)| path[0] == *name && names.iter().all(|it| path.contains(it)));
-        let message =
-            || format!("{} depends on {name}, which is not an integer earlier in the record", entry.name);
-        found.map(|(_, id)| Some(*id)).ok_or_else(|| entry.start.error(message()))
+        let message = || {
+            format!(
+                "{} depends on {name}, which is not an integer earlier in the record",
+                entry.name
+            )
+        };
+        found
+            .map(|(_, id)| Some(*id))
+            .ok_or_else(|| entry.start.error(message()))
     }
 }
 
 fn describe(ranges: &[(String, String)]) -> String {
     let range = |(first, last): &(String, String)| {
-        if first == last { first.clone() } else { format!("{first} THRU {last}") }
+        if first == last {
+            first.clone()
+        } else {
+            format!("{first} THRU {last}")
+        }
     };
     ranges.iter().map(range).collect::<Vec<_>>().join(" ")
 }
@@ -257,7 +288,10 @@ fn renaming(root: &Item, entry: &Entry) -> Option<LayoutRow> {
     let ((first, last), items) = (entry.ranges.first()?, root.descendants());
     let find = |name: &str| items.iter().find(|it| it.name() == name);
     let (offset, last) = (find(first)?.offset, find(last)?);
-    let (name, length) = (entry.name.clone(), (last.offset + last.extent()).checked_sub(offset)?);
+    let (name, length) = (
+        entry.name.clone(),
+        (last.offset + last.extent()).checked_sub(offset)?,
+    );
     Some(LayoutRow {
         level: entry.level,
         depth: 0,
@@ -271,7 +305,14 @@ fn renaming(root: &Item, entry: &Entry) -> Option<LayoutRow> {
 }
 
 fn add_rows(item: &Item, depth: usize, rows: &mut Vec<LayoutRow>) {
-    let Entry { level, name, picture, redefines, occurs, .. } = &item.entry;
+    let Entry {
+        level,
+        name,
+        picture,
+        redefines,
+        occurs,
+        ..
+    } = &item.entry;
     let occurs = occurs.as_ref().map(|it| match it.depending_on.first() {
         Some(counter) => format!("OCCURS {} TO {} DEPENDING ON {counter}", it.min, it.max),
         None => format!("OCCURS {}", it.max),
@@ -299,7 +340,13 @@ fn add_rows(item: &Item, depth: usize, rows: &mut Vec<LayoutRow>) {
         },
     };
     rows.push(row.clone());
-    for Entry { level, name, ranges, .. } in &item.conditions {
+    for Entry {
+        level,
+        name,
+        ranges,
+        ..
+    } in &item.conditions
+    {
         rows.push(LayoutRow {
             level: *level,
             depth: depth + 1,
@@ -310,7 +357,8 @@ fn add_rows(item: &Item, depth: usize, rows: &mut Vec<LayoutRow>) {
             ..row
         });
     }
-    item.children().for_each(|child| add_rows(child, depth + 1, rows));
+    item.children()
+        .for_each(|child| add_rows(child, depth + 1, rows));
 }
 
 impl Layout {
@@ -340,17 +388,27 @@ impl Layout {
             });
         }
         let row = |entry: &Entry| {
-            renaming(&root, entry)
-                .ok_or_else(|| entry.start.error(format!("{} renames no range of items", entry.name)))
+            renaming(&root, entry).ok_or_else(|| {
+                entry
+                    .start
+                    .error(format!("{} renames no range of items", entry.name))
+            })
         };
-        Ok(Self { renames: builder.renames.iter().map(row).collect::<Result<_, _>>()?, root })
+        Ok(Self {
+            renames: builder.renames.iter().map(row).collect::<Result<_, _>>()?,
+            root,
+        })
     }
 
     /// Reads a copybook. Members are looked up in its directory, and then in `include`.
     pub fn read(path: &Path, include: &[PathBuf]) -> Result<Self, String> {
-        let text = read_text(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-        let dirs: Vec<&Path> =
-            path.parent().into_iter().chain(include.iter().map(PathBuf::as_path)).collect();
+        let text =
+            read_text(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+        let dirs: Vec<&Path> = path
+            .parent()
+            .into_iter()
+            .chain(include.iter().map(PathBuf::as_path))
+            .collect();
         let library = |member: &str| find_member(member, &dirs);
         Self::parse(&path.display().to_string(), &text, &library).map_err(|error| error.to_string())
     }
@@ -363,7 +421,9 @@ impl Layout {
     /// All entries in order, followed by those of level 66.
     pub fn rows(&self) -> Vec<LayoutRow> {
         let mut rows = Vec::new();
-        self.root.children().for_each(|item| add_rows(item, 0, &mut rows));
+        self.root
+            .children()
+            .for_each(|item| add_rows(item, 0, &mut rows));
         rows.extend(self.renames.clone());
         rows
     }
@@ -377,5 +437,10 @@ fn read_text(path: &Path) -> std::io::Result<String> {
 pub fn find_member(member: &str, dirs: &[&Path]) -> Option<String> {
     let names = [member.to_owned(), member.to_lowercase()]
         .map(|name| EXTENSIONS.map(|extension| format!("{name}{extension}")));
-    dirs.iter().find_map(|dir| names.as_flattened().iter().find_map(|name| read_text(&dir.join(name)).ok()))
+    dirs.iter().find_map(|dir| {
+        names
+            .as_flattened()
+            .iter()
+            .find_map(|name| read_text(&dir.join(name)).ok())
+    })
 }

@@ -40,14 +40,20 @@ pub enum NumberFormat {
 }
 
 fn digit(nibble: u8) -> Result<i128, &'static str> {
-    if nibble <= 9 { Ok(nibble.into()) } else { Err("a digit is invalid") }
+    if nibble <= 9 {
+        Ok(nibble.into())
+    } else {
+        Err("a digit is invalid")
+    }
 }
 
 impl Number {
     pub(crate) fn number_format(&self) -> NumberFormat {
         match (usize::try_from(self.scale), &self.representation) {
             (Ok(places @ 1..), _) => NumberFormat::Fraction(places),
-            (_, Representation::Edited(picture)) => NumberFormat::Integer(picture.unsuppressed_digits()),
+            (_, Representation::Edited(picture)) => {
+                NumberFormat::Integer(picture.unsuppressed_digits())
+            }
             _ => NumberFormat::Integer(self.digits as usize),
         }
     }
@@ -57,7 +63,9 @@ impl Number {
         match &self.representation {
             Representation::Zoned { is_separate, .. } => digits + usize::from(*is_separate),
             Representation::Packed => digits / 2 + 1,
-            Representation::Binary { .. } => [2, 4, 8][usize::from(digits > 4) + usize::from(digits > 9)],
+            Representation::Binary { .. } => {
+                [2, 4, 8][usize::from(digits > 4) + usize::from(digits > 9)]
+            }
             Representation::Edited(picture) => picture.size(),
         }
     }
@@ -88,7 +96,9 @@ impl Number {
         let bits = 8 * self.size() - usize::from(self.is_signed);
         (self.is_signed || value >= 0)
             && match self.representation {
-                Representation::Binary { is_full_range: true } => (-(1 << bits)..1 << bits).contains(&value),
+                Representation::Binary {
+                    is_full_range: true,
+                } => (-(1 << bits)..1 << bits).contains(&value),
                 _ => value.unsigned_abs() < 10_u128.pow(self.digits),
             }
     }
@@ -96,13 +106,23 @@ impl Number {
     /// The value of `size()` bytes that are not edited, and whether [`Self::write`] reproduces them.
     pub(crate) fn read(&self, bytes: &[u8]) -> Result<(i128, bool), &'static str> {
         let last = bytes.len() - 1;
-        if let Representation::Zoned { is_leading, is_separate } = self.representation {
+        if let Representation::Zoned {
+            is_leading,
+            is_separate,
+        } = self.representation
+        {
             let (sign_index, mut magnitude) = (if is_leading { 0 } else { last }, 0);
-            for (index, byte) in
-                bytes.iter().enumerate().filter(|(index, _)| !is_separate || *index != sign_index)
+            for (index, byte) in bytes
+                .iter()
+                .enumerate()
+                .filter(|(index, _)| !is_separate || *index != sign_index)
             {
-                magnitude =
-                    magnitude * 10 + digit(if index == sign_index { byte & 0xF } else { byte ^ 0xF0 })?;
+                magnitude = magnitude * 10
+                    + digit(if index == sign_index {
+                        byte & 0xF
+                    } else {
+                        byte ^ 0xF0
+                    })?;
             }
             return match (is_separate, bytes[sign_index]) {
                 (false, byte) => self.signed(magnitude, byte >> 4),
@@ -112,14 +132,20 @@ impl Number {
             };
         }
         let (value, is_preferred) = if matches!(self.representation, Representation::Packed) {
-            let pair = |sum: i128, byte: &u8| Ok(sum * 100 + digit(byte >> 4)? * 10 + digit(byte & 0xF)?);
+            let pair =
+                |sum: i128, byte: &u8| Ok(sum * 100 + digit(byte >> 4)? * 10 + digit(byte & 0xF)?);
             self.signed(
                 bytes[..last].iter().try_fold(0, pair)? * 10 + digit(bytes[last] >> 4)?,
                 bytes[last] & 0xF,
             )?
         } else {
             let extension = -i128::from(self.is_signed && bytes[0] >= 0x80);
-            (bytes.iter().fold(extension, |sum, byte| sum << 8 | i128::from(*byte)), true)
+            (
+                bytes
+                    .iter()
+                    .fold(extension, |sum, byte| sum << 8 | i128::from(*byte)),
+                true,
+            )
         };
         if self.fits(value) {
             Ok((value, is_preferred))
@@ -135,7 +161,10 @@ impl Number {
         let mut digits = text.bytes().rev().map(|it| it - b'0');
         let mut next = || digits.next().unwrap_or_default();
         match self.representation {
-            Representation::Zoned { is_leading, is_separate } => {
+            Representation::Zoned {
+                is_leading,
+                is_separate,
+            } => {
                 let sign_index = if is_leading { 0 } else { last };
                 for (index, byte) in bytes.iter_mut().enumerate().rev() {
                     *byte = match (index == sign_index, is_separate) {
@@ -159,7 +188,12 @@ impl Number {
     pub(crate) fn is_small_integer(&self) -> bool {
         self.scale == 0
             && self.digits
-                <= if matches!(self.representation, Representation::Binary { is_full_range: true }) {
+                <= if matches!(
+                    self.representation,
+                    Representation::Binary {
+                        is_full_range: true
+                    }
+                ) {
                     9
                 } else {
                     15
@@ -185,7 +219,11 @@ impl Number {
         }
         out[start..].reverse();
         out.resize(
-            out.len() + usize::try_from(-self.scale).ok().filter(|_| value != 0).unwrap_or_default(),
+            out.len()
+                + usize::try_from(-self.scale)
+                    .ok()
+                    .filter(|_| value != 0)
+                    .unwrap_or_default(),
             b'0',
         );
     }
@@ -194,14 +232,22 @@ impl Number {
     pub(crate) fn parse(&self, text: &str) -> Result<i128, &'static str> {
         let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
         let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
-        if whole.is_empty() || !whole.bytes().chain(fraction.bytes()).all(|it| it.is_ascii_digit()) {
+        if whole.is_empty()
+            || !whole
+                .bytes()
+                .chain(fraction.bytes())
+                .all(|it| it.is_ascii_digit())
+        {
             return Err("it is not a decimal number");
         }
         let (fraction, mut digits) = (fraction.trim_end_matches('0'), whole.to_owned());
         digits.push_str(fraction);
-        let shift =
-            i32::try_from(fraction.len()).map_or(i32::MIN, |length| self.scale.saturating_sub(length));
-        let (magnitude, power) = (digits.parse::<i128>().ok(), 10_i128.checked_pow(shift.unsigned_abs()));
+        let shift = i32::try_from(fraction.len())
+            .map_or(i32::MIN, |length| self.scale.saturating_sub(length));
+        let (magnitude, power) = (
+            digits.parse::<i128>().ok(),
+            10_i128.checked_pow(shift.unsigned_abs()),
+        );
         let magnitude = match magnitude.zip(power) {
             Some((magnitude, power)) if shift >= 0 => magnitude.checked_mul(power),
             Some((magnitude, power)) if magnitude % power == 0 => Some(magnitude / power),
@@ -209,6 +255,8 @@ impl Number {
             None => None,
         };
         let value = magnitude.map(|it| if text.starts_with('-') { -it } else { it });
-        value.filter(|it| self.fits(*it)).ok_or("it does not fit its picture")
+        value
+            .filter(|it| self.fits(*it))
+            .ok_or("it does not fit its picture")
     }
 }

@@ -68,17 +68,21 @@ impl<'a> Words<'a> {
 
     /// Skips one of these words, if it is next.
     fn accept(&mut self, words: &[&str]) -> bool {
-        self.0.first().is_some_and(|it| words.contains(&it.text.as_str())) && self.next().is_ok()
+        self.0
+            .first()
+            .is_some_and(|it| words.contains(&it.text.as_str()))
+            && self.next().is_ok()
     }
 
     fn has_operand(&self) -> bool {
-        self.0
-            .first()
-            .is_some_and(|it| !CLAUSES.contains(&it.text.as_str()) && Usage::named(&it.text).is_none())
+        self.0.first().is_some_and(|it| {
+            !CLAUSES.contains(&it.text.as_str()) && Usage::named(&it.text).is_none()
+        })
     }
 
     fn count(&mut self) -> Result<usize, String> {
-        self.next().and_then(|word| word.parse().map_err(|_| format!("{word} is not a count")))
+        self.next()
+            .and_then(|word| word.parse().map_err(|_| format!("{word} is not a count")))
     }
 
     fn qualified_name(&mut self) -> Result<Vec<String>, String> {
@@ -92,8 +96,11 @@ impl<'a> Words<'a> {
     fn occurs(&mut self) -> Result<Occurs, String> {
         let first = self.count()?;
         let last = self.accept(&["TO"]).then(|| self.count()).transpose()?;
-        let mut occurs =
-            Occurs { min: last.map_or(0, |_| first), max: last.unwrap_or(first), depending_on: Vec::new() };
+        let mut occurs = Occurs {
+            min: last.map_or(0, |_| first),
+            max: last.unwrap_or(first),
+            depending_on: Vec::new(),
+        };
         // What remains are keys and indexes, which take no storage. A level number shows that a period is missing.
         while self.has_operand() || self.accept(&["IS"]) {
             match self.next()? {
@@ -107,8 +114,9 @@ impl<'a> Words<'a> {
                 _ => {}
             }
         }
-        let is_valid =
-            occurs.min <= occurs.max && occurs.max > 0 && (last.is_none() || !occurs.depending_on.is_empty());
+        let is_valid = occurs.min <= occurs.max
+            && occurs.max > 0
+            && (last.is_none() || !occurs.depending_on.is_empty());
         if is_valid {
             Ok(occurs)
         } else {
@@ -144,40 +152,63 @@ impl<'a> Words<'a> {
                 self.0 = if entry.level == 88 { &[] } else { self.0 };
             }
             word @ ("LEADING" | "TRAILING") => {
-                entry.sign =
-                    Some(Sign { is_leading: word == "LEADING", is_separate: self.accept(&["SEPARATE"]) });
+                entry.sign = Some(Sign {
+                    is_leading: word == "LEADING",
+                    is_separate: self.accept(&["SEPARATE"]),
+                });
             }
             "SYNC" | "SYNCHRONIZED" => entry.is_synchronized = true,
             "JUST" | "JUSTIFIED" => entry.is_justified = true,
             "BLANK" => entry.is_blank_when_zero = true,
-            "USAGE" | "GROUP-USAGE" | "SIGN" | "IS" | "CHARACTER" | "LEFT" | "RIGHT" | "WHEN" | "ZERO"
-            | "ZEROS" | "ZEROES" | "EXTERNAL" | "GLOBAL" | "VOLATILE" => {}
+            "USAGE" | "GROUP-USAGE" | "SIGN" | "IS" | "CHARACTER" | "LEFT" | "RIGHT" | "WHEN"
+            | "ZERO" | "ZEROS" | "ZEROES" | "EXTERNAL" | "GLOBAL" | "VOLATILE" => {}
             word => {
-                entry.usage = Some(
-                    Usage::named(word)
-                        .ok_or_else(|| format!("{word} is not a supported clause; is a period missing?"))?,
-                );
+                entry.usage = Some(Usage::named(word).ok_or_else(|| {
+                    format!("{word} is not a supported clause; is a period missing?")
+                })?);
             }
         }
         Ok(())
     }
 
     fn entry(&mut self, start: &Token) -> Result<Entry, String> {
-        let level = self.next()?.parse().ok().filter(|level| matches!(level, 1..=49 | 66 | 77 | 88));
+        let level = self
+            .next()?
+            .parse()
+            .ok()
+            .filter(|level| matches!(level, 1..=49 | 66 | 77 | 88));
         let level = level.ok_or_else(|| format!("expected a level number, not {}", start.text))?;
-        let name = if self.has_operand() { self.next()? } else { FILLER };
-        if !name.chars().all(|it| it.is_alphanumeric() || "-_:#@$".contains(it)) || name.starts_with('_') {
+        let name = if self.has_operand() {
+            self.next()?
+        } else {
+            FILLER
+        };
+        if !name
+            .chars()
+            .all(|it| it.is_alphanumeric() || "-_:#@$".contains(it))
+            || name.starts_with('_')
+        {
             return Err(format!("{name} is not a data name"));
         }
-        let mut entry = Entry { start: start.clone(), level, name: name.to_owned(), ..Entry::default() };
+        let mut entry = Entry {
+            start: start.clone(),
+            level,
+            name: name.to_owned(),
+            ..Entry::default()
+        };
         while !self.0.is_empty() {
-            self.clause(&mut entry).map_err(|cause| format!("{name}: {cause}"))?;
+            self.clause(&mut entry)
+                .map_err(|cause| format!("{name}: {cause}"))?;
         }
         Ok(entry)
     }
 }
 
 pub(crate) fn entries(tokens: &[Token]) -> Result<Vec<Entry>, CopybookError> {
-    let sentences = tokens.split(|token| token.text == ".").filter(|it| !it.is_empty());
-    sentences.map(|it| Words(it).entry(&it[0]).map_err(|cause| it[0].error(cause))).collect()
+    let sentences = tokens
+        .split(|token| token.text == ".")
+        .filter(|it| !it.is_empty());
+    sentences
+        .map(|it| Words(it).entry(&it[0]).map_err(|cause| it[0].error(cause)))
+        .collect()
 }

@@ -65,17 +65,24 @@ fn symbols(picture: &str) -> Option<Vec<char>> {
     let mut characters = text.chars();
     while let Some(character) = characters.next() {
         if character == '(' {
-            let count: usize =
-                characters.by_ref().take_while(|it| *it != ')').collect::<String>().parse().ok()?;
-            let length =
-                count.checked_sub(1)?.checked_add(symbols.len()).filter(|length| *length <= SIZE_MAX)?;
+            let count: usize = characters
+                .by_ref()
+                .take_while(|it| *it != ')')
+                .collect::<String>()
+                .parse()
+                .ok()?;
+            let length = count
+                .checked_sub(1)?
+                .checked_add(symbols.len())
+                .filter(|length| *length <= SIZE_MAX)?;
             symbols.resize(length, *symbols.last()?);
         } else {
             symbols.push(character);
         }
     }
-    Some(symbols)
-        .filter(|_| !picture.is_empty() && picture.matches('(').count() == picture.matches(')').count())
+    Some(symbols).filter(|_| {
+        !picture.is_empty() && picture.matches('(').count() == picture.matches(')').count()
+    })
 }
 
 impl Description {
@@ -84,7 +91,9 @@ impl Description {
         match self.usage {
             Usage::Float(size) => return Ok((FieldType::Float, size)),
             Usage::Pointer(size) => {
-                let representation = Representation::Binary { is_full_range: true };
+                let representation = Representation::Binary {
+                    is_full_range: true,
+                };
                 return Ok((
                     FieldType::Number(Number {
                         digits: if size == 4 { 9 } else { 18 },
@@ -100,21 +109,35 @@ impl Description {
             }
             _ => {}
         }
-        let unsupported = || format!("PICTURE {} is invalid, or not supported with this usage", self.picture);
+        let unsupported = || {
+            format!(
+                "PICTURE {} is invalid, or not supported with this usage",
+                self.picture
+            )
+        };
         let symbols = symbols(&self.picture).ok_or_else(unsupported)?;
         let (has, consists_of) = (
             |any: &str| symbols.iter().any(|it| any.contains(*it)),
             |all: &str| symbols.iter().all(|it| all.contains(*it)),
         );
-        let text = |encoding, size| Ok((FieldType::Text { encoding, is_justified: self.is_justified }, size));
+        let text = |encoding, size| {
+            Ok((
+                FieldType::Text {
+                    encoding,
+                    is_justified: self.is_justified,
+                },
+                size,
+            ))
+        };
         match self.usage {
             Usage::Display if has("XA") && consists_of("XA9B0/") => {
                 text(TextEncoding::Alphanumeric, symbols.len())
             }
             // External floating point.
-            Usage::Display if has("E") && consists_of("+-9.VE") => {
-                text(TextEncoding::Alphanumeric, symbols.len() - usize::from(has("V")))
-            }
+            Usage::Display if has("E") && consists_of("+-9.VE") => text(
+                TextEncoding::Alphanumeric,
+                symbols.len() - usize::from(has("V")),
+            ),
             Usage::Display | Usage::National if has("N") && consists_of("NB0/") => {
                 text(TextEncoding::National, 2 * symbols.len())
             }
@@ -136,9 +159,14 @@ impl Description {
 
     fn plain(&self, symbols: &[char]) -> Option<Number> {
         let text: String = symbols.iter().collect();
-        let (is_signed, body) = (text.starts_with('S'), text.strip_prefix('S').unwrap_or(&text));
+        let (is_signed, body) = (
+            text.starts_with('S'),
+            text.strip_prefix('S').unwrap_or(&text),
+        );
         let (digits, scaling) = (body.matches('9').count(), body.matches('P').count());
-        let decimals = body.split_once('V').map_or(0, |(_, fraction)| fraction.len());
+        let decimals = body
+            .split_once('V')
+            .map_or(0, |(_, fraction)| fraction.len());
         let scale = match body.trim_matches('V') {
             rest if scaling == 0 && !rest.contains('S') && body.matches('V').count() <= 1 => {
                 i32::try_from(decimals).ok()?
@@ -146,7 +174,9 @@ impl Description {
             rest if rest == "P".repeat(scaling) + &"9".repeat(digits) => {
                 i32::try_from(scaling + digits).ok()?
             }
-            rest if rest == "9".repeat(digits) + &"P".repeat(scaling) => -i32::try_from(scaling).ok()?,
+            rest if rest == "9".repeat(digits) + &"P".repeat(scaling) => {
+                -i32::try_from(scaling).ok()?
+            }
             _ => return None,
         };
         let representation = match self.usage {
@@ -156,7 +186,9 @@ impl Description {
             },
             Usage::Packed => Representation::Packed,
             Usage::Binary | Usage::NativeBinary if digits <= BINARY_DIGITS_MAX => {
-                Representation::Binary { is_full_range: self.usage == Usage::NativeBinary }
+                Representation::Binary {
+                    is_full_range: self.usage == Usage::NativeBinary,
+                }
             }
             _ => return None,
         };

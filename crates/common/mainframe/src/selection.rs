@@ -27,7 +27,9 @@ enum Key {
 
 fn numeric(item: &Item) -> Option<&Number> {
     match &item.field {
-        Some(FieldType::Number(number)) if !matches!(number.representation, Representation::Edited(_)) => {
+        Some(FieldType::Number(number))
+            if !matches!(number.representation, Representation::Edited(_)) =>
+        {
             Some(number)
         }
         _ => None,
@@ -37,7 +39,9 @@ fn numeric(item: &Item) -> Option<&Number> {
 /// The key of a literal of level 88, or of a value on the command line.
 fn key(item: &Item, literal: &str, code_page: &CodePage) -> Result<Key, String> {
     let (text, mut bytes) = (literal.trim_matches(['"', '\'']), vec![0; item.size]);
-    let hexadecimal = literal.strip_prefix(['X', 'x']).and_then(|it| it.strip_prefix(['"', '\'']));
+    let hexadecimal = literal
+        .strip_prefix(['X', 'x'])
+        .and_then(|it| it.strip_prefix(['"', '\'']));
     match (numeric(item), literal.trim_end_matches('S'), hexadecimal) {
         (Some(_), "ZERO" | "ZEROE", _) => Ok(Key::Number(0)),
         (Some(number), ..) => Ok(Key::Number(number.parse(text)?)),
@@ -49,11 +53,20 @@ fn key(item: &Item, literal: &str, code_page: &CodePage) -> Result<Key, String> 
                 .decode(digits.trim_end_matches(['"', '\'']).as_bytes())
                 .ok()
                 .filter(|it| it.len() == item.size);
-            bytes.map(Key::Bytes).ok_or_else(|| format!("{literal} does not have {} bytes", item.size))
+            bytes
+                .map(Key::Bytes)
+                .ok_or_else(|| format!("{literal} does not have {} bytes", item.size))
         }
         (_, word, _) => {
-            let field = item.field.as_ref().ok_or("a discriminator must be an elementary item")?;
-            field.encode(&Value::from(if word == "SPACE" { "" } else { text }), code_page, &mut bytes)?;
+            let field = item
+                .field
+                .as_ref()
+                .ok_or("a discriminator must be an elementary item")?;
+            field.encode(
+                &Value::from(if word == "SPACE" { "" } else { text }),
+                code_page,
+                &mut bytes,
+            )?;
             Ok(Key::Bytes(bytes))
         }
     }
@@ -62,42 +75,67 @@ fn key(item: &Item, literal: &str, code_page: &CodePage) -> Result<Key, String> 
 impl Selection {
     /// Parses `FIELD=VALUE:VARIANT` or `CONDITION:VARIANT`.
     pub(crate) fn parse(text: &str, root: &Item, code_page: &CodePage) -> Result<Self, String> {
-        let (items, (test, variant)) =
-            (root.descendants(), text.rsplit_once(':').ok_or("expected FIELD=VALUE:ITEM or CONDITION:ITEM")?);
-        let (name, value) =
-            test.split_once('=').map_or((test, None), |(name, value)| (name, Some(value.to_owned())));
-        let mut areas = items.iter().flat_map(|it| &it.areas).filter(|area| area.variants.len() > 1);
+        let (items, (test, variant)) = (
+            root.descendants(),
+            text.rsplit_once(':')
+                .ok_or("expected FIELD=VALUE:ITEM or CONDITION:ITEM")?,
+        );
+        let (name, value) = test
+            .split_once('=')
+            .map_or((test, None), |(name, value)| (name, Some(value.to_owned())));
+        let mut areas = items
+            .iter()
+            .flat_map(|it| &it.areas)
+            .filter(|area| area.variants.len() > 1);
         let found = areas.find_map(|area| {
             Some((
                 &area.variants[0],
-                area.variants.iter().position(|it| it.name().eq_ignore_ascii_case(variant))?,
+                area.variants
+                    .iter()
+                    .position(|it| it.name().eq_ignore_ascii_case(variant))?,
             ))
         });
         let (first, variant) =
             found.ok_or_else(|| format!("{variant} neither redefines an item nor is redefined"))?;
         let ranges_of = |item: &Item| match &value {
-            Some(value) => {
-                item.name().eq_ignore_ascii_case(name).then(|| vec![(value.clone(), value.clone())])
-            }
+            Some(value) => item
+                .name()
+                .eq_ignore_ascii_case(name)
+                .then(|| vec![(value.clone(), value.clone())]),
             None => item
                 .conditions
                 .iter()
                 .find(|it| it.name.eq_ignore_ascii_case(name))
                 .map(|it| it.ranges.clone()),
         };
-        let found = items.iter().find_map(|item| Some((*item, ranges_of(item)?)));
+        let found = items
+            .iter()
+            .find_map(|item| Some((*item, ranges_of(item)?)));
         let (item, ranges) = found.ok_or_else(|| {
-            format!("the copybook has no {} {name}", if value.is_some() { "field" } else { "condition" })
+            format!(
+                "the copybook has no {} {name}",
+                if value.is_some() {
+                    "field"
+                } else {
+                    "condition"
+                }
+            )
         })?;
         let has_both = |group: &&Item| {
             group.entry.occurs.is_some()
-                && [item.id, first.id].iter().all(|id| group.descendants().iter().any(|it| it.id == *id))
+                && [item.id, first.id]
+                    .iter()
+                    .all(|id| group.descendants().iter().any(|it| it.id == *id))
         };
         if item.follows_variable_table || item.is_in_table && !items.iter().any(has_both) {
-            return Err(format!("{} is in another table, or follows a variable one", item.name()));
+            return Err(format!(
+                "{} is in another table, or follows a variable one",
+                item.name()
+            ));
         }
-        let range =
-            |(low, high): &(String, String)| Ok((key(item, low, code_page)?, key(item, high, code_page)?));
+        let range = |(low, high): &(String, String)| {
+            Ok((key(item, low, code_page)?, key(item, high, code_page)?))
+        };
         Ok(Self {
             area: first.id,
             variant,

@@ -31,7 +31,11 @@ pub(crate) struct Token {
 
 impl Token {
     pub(crate) fn error(&self, message: impl Into<String>) -> CopybookError {
-        CopybookError { file: self.file.to_string(), line: self.line, message: message.into() }
+        CopybookError {
+            file: self.file.to_string(),
+            line: self.line,
+            message: message.into(),
+        }
     }
 }
 
@@ -40,26 +44,43 @@ pub(crate) type Library<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Whether a line rules out the fixed format: it has no valid indicator, or a level number in the sequence area.
 fn is_free_format(line: &str) -> bool {
-    let (indent, first) =
-        (line.len() - line.trim_start().len(), line.split_whitespace().next().unwrap_or_default());
+    let (indent, first) = (
+        line.len() - line.trim_start().len(),
+        line.split_whitespace().next().unwrap_or_default(),
+    );
     let is_level = (1..=2).contains(&first.len()) && first.bytes().all(|it| it.is_ascii_digit());
-    let is_followed_by_name =
-        line.split_whitespace().nth(1).is_some_and(|it| !it.starts_with(char::is_numeric));
-    let has_indicator = line.chars().nth(SEQUENCE_COLUMNS).is_none_or(|it| " *-/Dd".contains(it));
+    let is_followed_by_name = line
+        .split_whitespace()
+        .nth(1)
+        .is_some_and(|it| !it.starts_with(char::is_numeric));
+    let has_indicator = line
+        .chars()
+        .nth(SEQUENCE_COLUMNS)
+        .is_none_or(|it| " *-/Dd".contains(it));
     !has_indicator || indent < SEQUENCE_COLUMNS && is_level && is_followed_by_name
 }
 
 /// The code of each line with its number. Continuation lines are joined to their predecessors.
 fn logical_lines(text: &str) -> Vec<(usize, String)> {
-    let text = text.trim_start_matches('\u{feff}').replace('\t', "        ").replace('\x1a', "");
-    let numbered = (1..).zip(text.lines()).filter(|(_, line)| !line.trim_start().starts_with('*'));
+    let text = text
+        .trim_start_matches('\u{feff}')
+        .replace('\t', "        ")
+        .replace('\x1a', "");
+    let numbered = (1..)
+        .zip(text.lines())
+        .filter(|(_, line)| !line.trim_start().starts_with('*'));
     if numbered.clone().any(|(_, line)| is_free_format(line)) {
-        return numbered.map(|(number, line)| (number, line.to_owned())).collect();
+        return numbered
+            .map(|(number, line)| (number, line.to_owned()))
+            .collect();
     }
     let mut lines: Vec<(usize, String)> = Vec::new();
     for (number, line) in numbered {
         let mut columns = line.chars().skip(SEQUENCE_COLUMNS);
-        let (indicator, code) = (columns.next(), columns.take(CODE_COLUMNS).collect::<String>());
+        let (indicator, code) = (
+            columns.next(),
+            columns.take(CODE_COLUMNS).collect::<String>(),
+        );
         match (indicator, lines.last_mut()) {
             (Some('-'), Some((_, previous))) => {
                 if let Some(literal) = code.trim_start().strip_prefix(['"', '\'']) {
@@ -81,12 +102,22 @@ fn logical_lines(text: &str) -> Vec<(usize, String)> {
 fn split(file: &str, text: &str) -> Result<Vec<Token>, CopybookError> {
     let (file, mut tokens) = (Rc::<str>::from(file), Vec::new());
     for (line, code) in logical_lines(text) {
-        let (token, mut rest) =
-            (|text: &str| Token { text: text.to_owned(), file: file.clone(), line }, code.trim_start());
+        let (token, mut rest) = (
+            |text: &str| Token {
+                text: text.to_owned(),
+                file: file.clone(),
+                line,
+            },
+            code.trim_start(),
+        );
         while !rest.is_empty() && !rest.starts_with("*>") {
             let mut quote = None;
             let is_end = |it: char| {
-                quote = if quote == Some(it) { None } else { quote.or("'\"".contains(it).then_some(it)) };
+                quote = if quote == Some(it) {
+                    None
+                } else {
+                    quote.or("'\"".contains(it).then_some(it))
+                };
                 quote.is_none() && it.is_whitespace()
             };
             let (word, tail) = rest.split_at(rest.find(is_end).unwrap_or(rest.len()));
@@ -94,9 +125,14 @@ fn split(file: &str, text: &str) -> Result<Vec<Token>, CopybookError> {
                 return Err(token("").error("a literal is not terminated"));
             }
             let bare = word.strip_suffix(['.', ',', ';']).unwrap_or(word);
-            let text = if bare.contains(['"', '\'']) { bare.to_owned() } else { bare.to_uppercase() };
+            let text = if bare.contains(['"', '\'']) {
+                bare.to_owned()
+            } else {
+                bare.to_uppercase()
+            };
             tokens.extend(
-                (!text.is_empty() && !LISTING_CONTROLS.contains(&text.as_str())).then(|| token(&text)),
+                (!text.is_empty() && !LISTING_CONTROLS.contains(&text.as_str()))
+                    .then(|| token(&text)),
             );
             tokens.extend(word.ends_with('.').then(|| token(".")));
             rest = tail.trim_start();
@@ -109,10 +145,20 @@ fn split(file: &str, text: &str) -> Result<Vec<Token>, CopybookError> {
 fn replace(tokens: &mut [Token], mut operands: &[Token]) -> Result<(), CopybookError> {
     while let [first, rest @ ..] = operands {
         let mode = first.text.as_str();
-        let clause = if matches!(mode, "LEADING" | "TRAILING") { rest } else { operands };
+        let clause = if matches!(mode, "LEADING" | "TRAILING") {
+            rest
+        } else {
+            operands
+        };
         let (old, new) = match clause {
-            [old, by, new, ..] if by.text == "BY" => (old.text.trim_matches('='), new.text.trim_matches('=')),
-            _ => return Err(first.error("REPLACING supports only single words, as in ==:TAG:== BY ==WS==")),
+            [old, by, new, ..] if by.text == "BY" => {
+                (old.text.trim_matches('='), new.text.trim_matches('='))
+            }
+            _ => {
+                return Err(
+                    first.error("REPLACING supports only single words, as in ==:TAG:== BY ==WS==")
+                );
+            }
         };
         for Token { text, .. } in &mut *tokens {
             let replaced = match mode {
@@ -143,12 +189,16 @@ pub(crate) fn expand(
             continue;
         }
         let operands: Vec<Token> = tokens.by_ref().take_while(|it| it.text != ".").collect();
-        let member = operands.first().map_or("", |it| it.text.trim_matches(['"', '\'']));
+        let member = operands
+            .first()
+            .map_or("", |it| it.text.trim_matches(['"', '\'']));
         if depth == COPY_DEPTH_MAX || all.len() > TOKENS_MAX {
             return Err(token.error(format!("{member} copies itself, or too much")));
         }
         let text = library(member).ok_or_else(|| {
-            token.error(format!("the member {member} was not found; name its directory with --include"))
+            token.error(format!(
+                "the member {member} was not found; name its directory with --include"
+            ))
         })?;
         let start = all.len();
         expand(member, &text, library, depth + 1, all)?;

@@ -59,13 +59,26 @@ pub struct Reject {
 
 impl Reject {
     /// `end` is the file offset after the record.
-    fn new(number: u64, record: &[u8], end: u64, FieldError { field, range, reason }: FieldError) -> Self {
+    fn new(
+        number: u64,
+        record: &[u8],
+        end: u64,
+        FieldError {
+            field,
+            range,
+            reason,
+        }: FieldError,
+    ) -> Self {
         Self {
             record: number,
             field,
             offset: range.start,
             file_offset: end - record.len() as u64 + range.start as u64,
-            bytes: HEXUPPER.encode(record.get(range.start..range.end.min(record.len())).unwrap_or_default()),
+            bytes: HEXUPPER.encode(
+                record
+                    .get(range.start..range.end.min(record.len()))
+                    .unwrap_or_default(),
+            ),
             reason,
             record_bytes: HEXUPPER.encode(record),
         }
@@ -100,8 +113,12 @@ impl DecodeObserver for Vec<Reject> {
 }
 
 fn check_length(codec: &Codec, framing: Framing) -> Result<(), StreamError> {
-    let short = framing.fixed_length().filter(|length| *length < codec.record_length());
-    short.map_or(Ok(()), |length| Err(StreamError::RecordLength(length, codec.record_length())))
+    let short = framing
+        .fixed_length()
+        .filter(|length| *length < codec.record_length());
+    short.map_or(Ok(()), |length| {
+        Err(StreamError::RecordLength(length, codec.record_length()))
+    })
 }
 
 /// Appends the heading and the JSON pointer of each column below a group.
@@ -111,11 +128,24 @@ fn add_columns(
     (heading, pointer): (&str, &str),
     columns: &mut Vec<(String, String)>,
 ) {
-    for item in group.areas.iter().flat_map(|area| codec.possible(area)).filter(|it| !it.is_filler()) {
-        let (heading, pointer) = (format!("{heading}{}", item.name()), format!("{pointer}/{}", item.name()));
+    for item in group
+        .areas
+        .iter()
+        .flat_map(|area| codec.possible(area))
+        .filter(|it| !it.is_filler())
+    {
+        let (heading, pointer) = (
+            format!("{heading}{}", item.name()),
+            format!("{pointer}/{}", item.name()),
+        );
         let occurrences = match &item.entry.occurs {
             Some(occurs) => (0..occurs.max)
-                .map(|index| (format!("{heading}({})", index + 1), format!("{pointer}/{index}")))
+                .map(|index| {
+                    (
+                        format!("{heading}({})", index + 1),
+                        format!("{pointer}/{index}"),
+                    )
+                })
                 .collect(),
             None => vec![(heading, pointer)],
         };
@@ -143,8 +173,10 @@ pub fn decode(
     observer: &mut dyn DecodeObserver,
 ) -> Result<Totals, StreamError> {
     check_length(codec, framing)?;
-    let (mut reader, mut decoder) =
-        (RecordReader::new(input, framing, codec.record_length()), Decoder::new(codec));
+    let (mut reader, mut decoder) = (
+        RecordReader::new(input, framing, codec.record_length()),
+        Decoder::new(codec),
+    );
     let (mut record, mut out, mut columns, mut totals) =
         (Vec::new(), Vec::new(), Vec::new(), Totals::default());
     if format == OutputFormat::Csv {
@@ -171,10 +203,17 @@ pub fn decode(
         }
         totals.written += 1;
         if format == OutputFormat::Csv {
-            let object: Value = serde_json::from_slice(&out.split_off(start)).map_err(io::Error::other)?;
-            let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+            let object: Value =
+                serde_json::from_slice(&out.split_off(start)).map_err(io::Error::other)?;
+            let text = |value: &Value| {
+                value
+                    .as_str()
+                    .map_or_else(|| value.to_string(), str::to_owned)
+            };
             append_row(
-                columns.iter().map(|(_, pointer)| object.pointer(pointer).map(text).unwrap_or_default()),
+                columns
+                    .iter()
+                    .map(|(_, pointer)| object.pointer(pointer).map(text).unwrap_or_default()),
                 &mut out,
             )?;
         } else {
@@ -203,8 +242,10 @@ pub fn for_each_record(
     mut visit: impl FnMut(u64, Result<Value, Reject>) -> io::Result<()>,
 ) -> Result<(), StreamError> {
     check_length(codec, framing)?;
-    let (mut reader, mut decoder) =
-        (RecordReader::new(input, framing, codec.record_length()), Decoder::new(codec));
+    let (mut reader, mut decoder) = (
+        RecordReader::new(input, framing, codec.record_length()),
+        Decoder::new(codec),
+    );
     let (mut record, mut json, mut number) = (Vec::new(), Vec::new(), 0);
     while reader.next(&mut record)? {
         number += 1;
@@ -228,11 +269,19 @@ pub fn encode(
     progress: &dyn Fn(Totals),
 ) -> Result<Totals, StreamError> {
     check_length(codec, framing)?;
-    let (mut writer, mut line, mut totals) =
-        (RecordWriter::new(output, framing), Vec::new(), Totals::default());
+    let (mut writer, mut line, mut totals) = (
+        RecordWriter::new(output, framing),
+        Vec::new(),
+        Totals::default(),
+    );
     for number in 1.. {
         line.clear();
-        if input.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)? == 0 {
+        if input
+            .by_ref()
+            .take(LINE_BYTES_MAX)
+            .read_until(b'\n', &mut line)?
+            == 0
+        {
             break;
         }
         totals.bytes += line.len() as u64;

@@ -29,7 +29,9 @@ impl Conditions {
         for (text, value) in when {
             let template = Template::parse(text)?;
             if template.inputs().next().is_none() {
-                return Err(Error(format!("the condition {text:?} reads no item; write it as ${{ITEM}}")));
+                return Err(Error(format!(
+                    "the condition {text:?} reads no item; write it as ${{ITEM}}"
+                )));
             }
 
             let expected = value.strip_prefix('!').unwrap_or(value).to_owned();
@@ -37,10 +39,17 @@ impl Conditions {
             // An identifier can have more digits than a decimal.
             let is_integer = expected.parse::<i128>().is_ok();
             if is_numeric && !is_integer && Decimal::parse(&expected).is_none() {
-                return Err(Error(format!("{text} is a number, and never equals {expected:?}")));
+                return Err(Error(format!(
+                    "{text} is a number, and never equals {expected:?}"
+                )));
             }
 
-            conditions.push(Condition { template, expected, is_negated: value.starts_with('!'), is_numeric });
+            conditions.push(Condition {
+                template,
+                expected,
+                is_negated: value.starts_with('!'),
+                is_numeric,
+            });
         }
         Ok(Self(conditions))
     }
@@ -51,7 +60,9 @@ impl Conditions {
         let mut result = Ok(true);
         for condition in &self.0 {
             match condition.template.render(values, tables) {
-                Ok(actual) if condition.equals(&actual) == condition.is_negated => return Ok(false),
+                Ok(actual) if condition.equals(&actual) == condition.is_negated => {
+                    return Ok(false);
+                }
                 Ok(_) => {}
                 Err(cause) => result = Err(Error(cause)),
             }
@@ -67,7 +78,8 @@ impl Condition {
         }
         match (actual.parse::<i128>(), self.expected.parse::<i128>()) {
             (Ok(actual), Ok(expected)) => actual == expected,
-            _ => Decimal::parse(actual).is_some_and(|actual| Some(actual) == Decimal::parse(&self.expected)),
+            _ => Decimal::parse(actual)
+                .is_some_and(|actual| Some(actual) == Decimal::parse(&self.expected)),
         }
     }
 }
@@ -77,7 +89,10 @@ mod tests {
     use super::*;
 
     fn owned<T: FromIterator<(String, String)>>(pairs: &[(&str, &str)]) -> T {
-        pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+        pairs
+            .iter()
+            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+            .collect()
     }
 
     #[test]
@@ -90,14 +105,30 @@ mod tests {
             (&[("${TEXT}", "7")], Ok(false)),
             (&[("${TEXT|abs}", "7.0")], Ok(true)),
             (&[("${ABSENT}", "1"), ("${TEXT}", "08")], Ok(false)),
-            (&[("${ABSENT}", "1"), ("${TEXT}", "07")], Err("ABSENT: is not part of this record")),
-            (&[("${TEXT|lookup:codes}", "!no")], Err("TEXT: has no entry in the lookup codes")),
-            (&[("${NUMBER}", "ZERO")], Err("${NUMBER} is a number, and never equals \"ZERO\"")),
-            (&[("TEXT", "07")], Err("the condition \"TEXT\" reads no item; write it as ${ITEM}")),
+            (
+                &[("${ABSENT}", "1"), ("${TEXT}", "07")],
+                Err("ABSENT: is not part of this record"),
+            ),
+            (
+                &[("${TEXT|lookup:codes}", "!no")],
+                Err("TEXT: has no entry in the lookup codes"),
+            ),
+            (
+                &[("${NUMBER}", "ZERO")],
+                Err("${NUMBER} is a number, and never equals \"ZERO\""),
+            ),
+            (
+                &[("TEXT", "07")],
+                Err("the condition \"TEXT\" reads no item; write it as ${ITEM}"),
+            ),
         ] {
             let actual = Conditions::parse(&owned(when), &format_of)
                 .and_then(|parsed| parsed.hold(&values, &Tables::new()));
-            assert_eq!(actual.map_err(String::from), expected.map_err(String::from), "{when:?}");
+            assert_eq!(
+                actual.map_err(String::from),
+                expected.map_err(String::from),
+                "{when:?}"
+            );
         }
     }
 }

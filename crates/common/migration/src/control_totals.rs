@@ -47,14 +47,25 @@ impl ItemSums {
     /// Sums the items of the control totals, and the fractional items that the mapping leaves behind. It blocks.
     pub(crate) fn read(extract: &Extract) -> Result<Self, Error> {
         let mapping = &extract.mapping;
-        let totaled = mapping.control_totals.values().flat_map(|total| &total.items);
+        let totaled = mapping
+            .control_totals
+            .values()
+            .flat_map(|total| &total.items);
         let mut datasets = BTreeMap::<&str, BTreeMap<String, ItemSum>>::new();
         for (dataset, item) in totaled.filter_map(|item| item.rsplit_once('.')) {
-            datasets.entry(dataset).or_default().entry(item.to_owned()).or_default();
+            datasets
+                .entry(dataset)
+                .or_default()
+                .entry(item.to_owned())
+                .or_default();
         }
         for rule in &mapping.records {
             for item in unmapped_fractions(mapping, &rule.dataset)? {
-                datasets.entry(&rule.dataset).or_default().entry(item).or_default();
+                datasets
+                    .entry(&rule.dataset)
+                    .or_default()
+                    .entry(item)
+                    .or_default();
             }
         }
 
@@ -74,7 +85,11 @@ impl ItemSums {
                 }
                 Ok(())
             })?;
-            sums.extend(items.into_iter().map(|(item, sum)| (format!("{dataset}.{item}"), sum)));
+            sums.extend(
+                items
+                    .into_iter()
+                    .map(|(item, sum)| (format!("{dataset}.{item}"), sum)),
+            );
         }
         Ok(Self(sums))
     }
@@ -92,11 +107,15 @@ impl ItemSum {
 /// The items that can have decimal places, and so may be money, but fill no field.
 fn unmapped_fractions(mapping: &Mapping, dataset: &str) -> Result<BTreeSet<String>, Error> {
     let rows = mapping.layout(dataset)?.1.rows().into_iter();
-    let fractions =
-        rows.filter(|row| row.kind == "float" || matches!(row.number, Some(NumberFormat::Fraction(_))));
+    let fractions = rows
+        .filter(|row| row.kind == "float" || matches!(row.number, Some(NumberFormat::Fraction(_))));
     let mut items: BTreeSet<String> = fractions.map(|row| row.name).collect();
 
-    for rule in mapping.records.iter().filter(|rule| rule.dataset == dataset) {
+    for rule in mapping
+        .records
+        .iter()
+        .filter(|rule| rule.dataset == dataset)
+    {
         for (_, template) in parse_fields(&rule.fields)? {
             for (item, _) in template.inputs() {
                 items.remove(without_subscripts(item));
@@ -131,7 +150,11 @@ pub(crate) fn check(
     let zero = Decimal::default();
     let mut checks = Vec::new();
     for (name, total) in &mapping.control_totals {
-        let parts: Vec<&ItemSum> = total.items.iter().filter_map(|item| items.0.get(item)).collect();
+        let parts: Vec<&ItemSum> = total
+            .items
+            .iter()
+            .filter_map(|item| items.0.get(item))
+            .collect();
         let source: Decimal = parts.iter().map(|part| part.sum).sum();
         let unreadable: u64 = parts.iter().map(|part| part.unreadable).sum();
         checks.push(Check {
@@ -157,7 +180,10 @@ pub(crate) fn check(
         is_defective: true,
     };
     for (name, item) in &items.0 {
-        let is_covered = mapping.control_totals.values().any(|total| total.items.contains(name));
+        let is_covered = mapping
+            .control_totals
+            .values()
+            .any(|total| total.items.contains(name));
         if !is_covered && (item.sum != zero || item.unreadable > 0) {
             checks.push(uncovered(name, item.sum, zero));
         }
@@ -165,9 +191,16 @@ pub(crate) fn check(
     for kind in types {
         for field in &kind.amounts {
             let name = format!("{}.{field}", kind.name);
-            let is_filled =
-                mapping.records.iter().any(|rule| rule.kind == kind.name && rule.fields.contains_key(field));
-            if is_filled && !mapping.control_totals.values().any(|total| total.fields.contains(&name)) {
+            let is_filled = mapping
+                .records
+                .iter()
+                .any(|rule| rule.kind == kind.name && rule.fields.contains_key(field));
+            if is_filled
+                && !mapping
+                    .control_totals
+                    .values()
+                    .any(|total| total.fields.contains(&name))
+            {
                 checks.push(uncovered(&name, zero, fields.get(&name)));
             }
         }

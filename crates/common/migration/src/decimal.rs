@@ -15,7 +15,9 @@ pub(crate) struct Decimal(i128);
 impl Decimal {
     /// Parses text such as `-10.50`.
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let (sign, digits) = text.strip_prefix('-').map_or((1, text), |digits| (-1, digits));
+        let (sign, digits) = text
+            .strip_prefix('-')
+            .map_or((1, text), |digits| (-1, digits));
         let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
         if whole.is_empty()
             || whole.trim_start_matches('0').len() > WHOLE_DIGITS_MAX
@@ -23,9 +25,15 @@ impl Decimal {
         {
             return None;
         }
-        let mut digits =
-            whole.chars().chain(fraction.chars()).chain(std::iter::repeat_n('0', DECIMALS - fraction.len()));
-        Some(Self(sign * digits.try_fold(0, |sum, digit| Some(sum * 10 + i128::from(digit.to_digit(10)?)))?))
+        let mut digits = whole
+            .chars()
+            .chain(fraction.chars())
+            .chain(std::iter::repeat_n('0', DECIMALS - fraction.len()));
+        Some(Self(
+            sign * digits.try_fold(0, |sum, digit| {
+                Some(sum * 10 + i128::from(digit.to_digit(10)?))
+            })?,
+        ))
     }
 
     pub(crate) fn abs(self) -> Self {
@@ -42,8 +50,13 @@ impl Decimal {
         let digits = format!("{:0>width$}", self.0.unsigned_abs(), width = DECIMALS + 1);
         let (whole, fraction) = digits.split_at(digits.len() - DECIMALS);
         let fraction = &fraction[..fraction.trim_end_matches('0').len().max(decimals_min)];
-        [if self.0 < 0 { "-" } else { "" }, whole, if fraction.is_empty() { "" } else { "." }, fraction]
-            .concat()
+        [
+            if self.0 < 0 { "-" } else { "" },
+            whole,
+            if fraction.is_empty() { "" } else { "." },
+            fraction,
+        ]
+        .concat()
     }
 }
 
@@ -86,9 +99,18 @@ mod tests {
         ] {
             assert_eq!(Decimal::parse(text).unwrap().to_string(), expected);
         }
-        for invalid in
-            ["", "-", ".5", "1e3", "+1", "1.2.3", "1 ", "一", "1000000000000000000", "0.0000000000001"]
-        {
+        for invalid in [
+            "",
+            "-",
+            ".5",
+            "1e3",
+            "+1",
+            "1.2.3",
+            "1 ",
+            "一",
+            "1000000000000000000",
+            "0.0000000000001",
+        ] {
             assert_eq!(Decimal::parse(invalid), None, "{invalid}");
         }
     }

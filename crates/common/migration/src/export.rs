@@ -11,7 +11,10 @@ use crate::template::Tables;
 
 /// The dataset of the mapping's `fallback`, and its number of records. A change that the layout cannot hold is an error.
 pub async fn export(mapping: &Mapping, target: &Target) -> Result<(Vec<u8>, u64), Error> {
-    let rule = mapping.fallback.as_ref().ok_or_else(|| "the mapping has no `fallback`".to_owned())?;
+    let rule = mapping
+        .fallback
+        .as_ref()
+        .ok_or_else(|| "the mapping has no `fallback`".to_owned())?;
     let (templates, mut lines) = (parse_fields(&rule.fields)?, String::new());
     let tables: Tables = mapping
         .lookups
@@ -22,9 +25,14 @@ pub async fn export(mapping: &Mapping, target: &Target) -> Result<(Vec<u8>, u64)
         .export(|change| {
             let values: Values = change.into_iter().collect();
             let items = templates.iter().map(|(name, template)| {
-                Ok((name.clone(), Value::String(template.render(&values, &tables)?)))
+                Ok((
+                    name.clone(),
+                    Value::String(template.render(&values, &tables)?),
+                ))
             });
-            lines.push_str(&Value::Object(items.collect::<Result<Map<_, _>, String>>()?).to_string());
+            lines.push_str(
+                &Value::Object(items.collect::<Result<Map<_, _>, String>>()?).to_string(),
+            );
             lines.push('\n');
             Ok(())
         })

@@ -32,7 +32,12 @@ pub struct Endpoints {
 impl Endpoints {
     /// `urls` are base URLs in order of preference.
     pub fn new(client: reqwest::Client, urls: Vec<String>, token: Option<String>) -> Self {
-        Self { client, urls, token, failures: AtomicUsize::new(0) }
+        Self {
+            client,
+            urls,
+            token,
+            failures: AtomicUsize::new(0),
+        }
     }
 
     /// Returns the first response that is final: neither 5xx nor 429.
@@ -43,8 +48,10 @@ impl Endpoints {
         key: Option<&str>,
         body: Option<(&str, Vec<u8>)>,
     ) -> Result<Response, Error> {
-        let (started, key) =
-            (Instant::now(), key.map_or_else(|| uuid::Uuid::now_v7().to_string(), str::to_owned));
+        let (started, key) = (
+            Instant::now(),
+            key.map_or_else(|| uuid::Uuid::now_v7().to_string(), str::to_owned),
+        );
         let mut defects = 0;
         loop {
             let failures = self.failures.load(Ordering::Relaxed);
@@ -76,7 +83,9 @@ impl Endpoints {
                 Err(error) => chain(&error),
             };
             if started.elapsed() > RETRY_FOR || defects > DEFECTS_MAX {
-                return Err(Error(format!("{method} {url}{path} keeps failing: {cause}")));
+                return Err(Error(format!(
+                    "{method} {url}{path} keeps failing: {cause}"
+                )));
             }
             self.failures.store(failures + 1, Ordering::Relaxed);
             tokio::time::sleep(RETRY_DELAY).await;
@@ -91,7 +100,11 @@ impl Endpoints {
         body: Option<(&str, Vec<u8>)>,
     ) -> Result<Response, Error> {
         let response = self.send(method, path, None, body).await?;
-        if response.status().is_success() { Ok(response) } else { Err(Error(describe(response).await)) }
+        if response.status().is_success() {
+            Ok(response)
+        } else {
+            Err(Error(describe(response).await))
+        }
     }
 
     /// Exchanges JSON. A `GET` has no body.
@@ -106,9 +119,17 @@ impl Endpoints {
         // A response can be cut off by the failure that the retries are for.
         let mut attempts = 0..2;
         loop {
-            match self.require(method.clone(), path, body.clone()).await?.json().await {
+            match self
+                .require(method.clone(), path, body.clone())
+                .await?
+                .json()
+                .await
+            {
                 Err(error) if attempts.next().is_none() => {
-                    return Err(Error(format!("invalid response to {method} {path}: {}", chain(&error))));
+                    return Err(Error(format!(
+                        "invalid response to {method} {path}: {}",
+                        chain(&error)
+                    )));
                 }
                 Err(_) => {}
                 Ok(value) => return Ok(value),
@@ -119,8 +140,8 @@ impl Endpoints {
 
 async fn describe(response: Response) -> String {
     let (status, path) = (response.status(), response.url().path().to_owned());
-    response
-        .json::<Problem>()
-        .await
-        .map_or_else(|_| format!("{path} responds with {status}"), |problem| problem.detail)
+    response.json::<Problem>().await.map_or_else(
+        |_| format!("{path} responds with {status}"),
+        |problem| problem.detail,
+    )
 }

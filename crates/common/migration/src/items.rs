@@ -23,9 +23,11 @@ pub(crate) fn has_format(text: &str, format: NumberFormat) -> bool {
 
     match format {
         NumberFormat::Integer(width) => has_width(unsigned, width.max(1)),
-        NumberFormat::Fraction(places) => unsigned.split_once('.').is_some_and(|(whole, fraction)| {
-            has_width(whole, 1) && is_digits(fraction) && fraction.len() == places
-        }),
+        NumberFormat::Fraction(places) => {
+            unsigned.split_once('.').is_some_and(|(whole, fraction)| {
+                has_width(whole, 1) && is_digits(fraction) && fraction.len() == places
+            })
+        }
     }
 }
 
@@ -38,11 +40,16 @@ pub(crate) struct Flattener {
 
 impl Flattener {
     pub(crate) fn new(layout: &Layout) -> Self {
-        let widths = layout.rows().into_iter().filter_map(|row| match row.number {
-            Some(NumberFormat::Integer(width)) => Some((row.name, width)),
-            _ => None,
-        });
-        Self { integer_widths: widths.collect() }
+        let widths = layout
+            .rows()
+            .into_iter()
+            .filter_map(|row| match row.number {
+                Some(NumberFormat::Integer(width)) => Some((row.name, width)),
+                _ => None,
+            });
+        Self {
+            integer_widths: widths.collect(),
+        }
     }
 
     /// Replaces `out` by the record's elementary items. An item of a table is named like `AMOUNT(2,1)`.
@@ -75,9 +82,10 @@ impl Flattener {
             text.insert_str(sign_length, &"0".repeat(zeros));
         }
 
-        let key = subscripts
-            .strip_prefix(',')
-            .map_or_else(|| name.to_owned(), |subscripts| format!("{name}({subscripts})"));
+        let key = subscripts.strip_prefix(',').map_or_else(
+            || name.to_owned(),
+            |subscripts| format!("{name}({subscripts})"),
+        );
         out.insert(key, text);
     }
 }
@@ -101,7 +109,8 @@ mod tests {
             ("ZZ99", json!(7), "N", "07"),
             ("9(5)V99", json!("1.50"), "N", "1.50"),
         ] {
-            let layout = Layout::parse("test", &format!("01 R. 05 N PIC {picture}."), &|_| None).unwrap();
+            let layout =
+                Layout::parse("test", &format!("01 R. 05 N PIC {picture}."), &|_| None).unwrap();
             let mut values = Values::new();
             Flattener::new(&layout).flatten(json!({"N": decoded}), &mut values);
             assert_eq!(values[name], expected, "{picture}");

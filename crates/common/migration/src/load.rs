@@ -37,12 +37,23 @@ pub async fn load(
 ) -> Result<LoadReport, Error> {
     let types = target.types().await?;
     let delta = extract.read_with(Extract::delta_digest).await?;
-    let header = RecordBatch { position: extract.position, delta, dry_run, ..RecordBatch::default() };
+    let header = RecordBatch {
+        position: extract.position,
+        delta,
+        dry_run,
+        ..RecordBatch::default()
+    };
     if let Some(kind) = types.first() {
         target.announce(kind, &header).await?;
     }
 
-    let mut loader = Loader { target, types: &types, header, observer, report: BTreeMap::new() };
+    let mut loader = Loader {
+        target,
+        types: &types,
+        header,
+        observer,
+        report: BTreeMap::new(),
+    };
     let mut chunks = extract.stream(&types);
     while let Some(chunk) = chunks.recv().await.transpose()? {
         let mut unreserved = BTreeMap::new();
@@ -70,19 +81,25 @@ impl Loader<'_> {
     /// Loads the records that are not in `rejected`, and adds to it those that the application rejects.
     async fn send(&mut self, chunk: Chunk, mut rejected: Reasons) -> Result<Reasons, Error> {
         let kind = &self.types[chunk.kind];
-        let mut keys: BTreeMap<u64, String> =
-            chunk.records.iter().map(|(number, record)| (*number, key_of(&kind.key, record))).collect();
+        let mut keys: BTreeMap<u64, String> = chunk
+            .records
+            .iter()
+            .map(|(number, record)| (*number, key_of(&kind.key, record)))
+            .collect();
 
-        let (numbers, records): (Vec<_>, Vec<_>) =
-            chunk.records.into_iter().filter(|(number, _)| !rejected.contains_key(number)).unzip();
+        let (numbers, records): (Vec<_>, Vec<_>) = chunk
+            .records
+            .into_iter()
+            .filter(|(number, _)| !rejected.contains_key(number))
+            .unzip();
         for (index, reason) in self.target.load(kind, &self.header, records).await? {
             rejected.insert(numbers[index], reason);
         }
 
-        let counts = self
-            .report
-            .entry(chunk.kind)
-            .or_insert_with(|| TypeLoad { kind: kind.name.clone(), ..TypeLoad::default() });
+        let counts = self.report.entry(chunk.kind).or_insert_with(|| TypeLoad {
+            kind: kind.name.clone(),
+            ..TypeLoad::default()
+        });
         counts.read += (keys.len() + chunk.rejections.len()) as u64;
         counts.loaded += (keys.len() - rejected.len()) as u64;
 

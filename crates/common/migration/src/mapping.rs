@@ -7,7 +7,8 @@ use std::path::Path;
 use dujiang_api::import::{Fields, RecordType};
 use dujiang_api::validation::suggestion;
 use dujiang_mainframe::{
-    CodePage, Codec, CodecOptions, Framing, Layout, LayoutRow, NumberFormat, RecordFormat, find_member,
+    CodePage, Codec, CodecOptions, Framing, Layout, LayoutRow, NumberFormat, RecordFormat,
+    find_member,
 };
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -183,8 +184,15 @@ impl Dataset {
             has_full_tables: self.full_tables,
             has_full_range_binary: self.trunc_bin,
         };
-        let codec = Codec::new(layout, CodePage::load(self.code_page.unwrap_or(37))?, &options)?;
-        let format = match (self.records.as_deref().unwrap_or("fixed"), self.record_length) {
+        let codec = Codec::new(
+            layout,
+            CodePage::load(self.code_page.unwrap_or(37))?,
+            &options,
+        )?;
+        let format = match (
+            self.records.as_deref().unwrap_or("fixed"),
+            self.record_length,
+        ) {
             (_, Some(length)) if !(1..=1 << 20).contains(&length) => {
                 return Err("record_length: must be between 1 and 1048576".to_owned());
             }
@@ -212,15 +220,18 @@ impl Mapping {
         let read = |path: &Path| {
             std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
         };
-        let text = |path: &Path| read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-        let mut mapping: Self =
-            serde_saphyr::from_str(&text(path)?).map_err(|error| format!("{}: {error}", path.display()))?;
+        let text =
+            |path: &Path| read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        let mut mapping: Self = serde_saphyr::from_str(&text(path)?)
+            .map_err(|error| format!("{}: {error}", path.display()))?;
         let copybooks = RefCell::new(std::mem::take(&mut mapping.copybooks));
         for Dataset { copybook, .. } in mapping.datasets.values() {
             let file = path.with_file_name(copybook);
             let library = |member: &str| {
                 let text = find_member(member, file.parent().as_slice())?;
-                copybooks.borrow_mut().insert(member.to_owned(), text.clone());
+                copybooks
+                    .borrow_mut()
+                    .insert(member.to_owned(), text.clone());
                 Some(text)
             };
             if !copybooks.borrow().contains_key(copybook) {
@@ -230,7 +241,10 @@ impl Mapping {
             }
         }
         mapping.copybooks = copybooks.into_inner();
-        mapping.validate().map(|()| mapping).map_err(|error| format!("{}: {error}", path.display()))
+        mapping
+            .validate()
+            .map(|()| mapping)
+            .map_err(|error| format!("{}: {error}", path.display()))
     }
 
     pub(crate) fn layout(&self, name: &str) -> Result<(&Dataset, Layout), String> {
@@ -245,13 +259,17 @@ impl Mapping {
             .copybooks
             .get(&dataset.copybook)
             .ok_or_else(|| format!("copybooks lacks {:?}", dataset.copybook))?;
-        let layout = Layout::parse(&dataset.copybook, text, &|member| self.copybooks.get(member).cloned());
+        let layout = Layout::parse(&dataset.copybook, text, &|member| {
+            self.copybooks.get(member).cloned()
+        });
         Ok((dataset, layout.map_err(|error| error.to_string())?))
     }
 
     pub(crate) fn open(&self, name: &str) -> Result<(Codec, Framing), String> {
         let (dataset, layout) = self.layout(name)?;
-        dataset.open(layout).map_err(|error| format!("datasets.{name}: {error}"))
+        dataset
+            .open(layout)
+            .map_err(|error| format!("datasets.{name}: {error}"))
     }
 
     /// Fails if one of the application's types has no rule and is not omitted. A reconciliation cannot find such records missing.
@@ -259,7 +277,11 @@ impl Mapping {
         let is_missing = |name: &&str| {
             !self.records.iter().any(|rule| rule.kind == *name) && !self.omitted.contains_key(*name)
         };
-        let missing: Vec<&str> = types.iter().map(|it| it.name.as_str()).filter(is_missing).collect();
+        let missing: Vec<&str> = types
+            .iter()
+            .map(|it| it.name.as_str())
+            .filter(is_missing)
+            .collect();
         if missing.is_empty() {
             return Ok(());
         }
@@ -271,20 +293,35 @@ impl Mapping {
 
     /// The datasets that a load and its reconciliation read.
     pub fn loaded_datasets(&self) -> std::collections::BTreeSet<&str> {
-        let templates = self.records.iter().flat_map(|rule| rule.when.keys().chain(rule.fields.values()));
-        let tables = self.tables_of(templates).into_iter().filter_map(|(_, table)| table.dataset.as_deref());
+        let templates = self
+            .records
+            .iter()
+            .flat_map(|rule| rule.when.keys().chain(rule.fields.values()));
+        let tables = self
+            .tables_of(templates)
+            .into_iter()
+            .filter_map(|(_, table)| table.dataset.as_deref());
         let totaled = self
             .control_totals
             .values()
             .flat_map(|total| &total.items)
             .filter_map(|item| Some(item.rsplit_once('.')?.0));
-        self.records.iter().map(|rule| rule.dataset.as_str()).chain(tables).chain(totaled).collect()
+        self.records
+            .iter()
+            .map(|rule| rule.dataset.as_str())
+            .chain(tables)
+            .chain(totaled)
+            .collect()
     }
 
     /// Parses conditions on the records of a dataset.
     pub(crate) fn conditions(&self, dataset: &str, when: &Fields) -> Result<Conditions, Error> {
         let rows = self.layout(dataset)?.1.rows();
-        Conditions::parse(when, &|item| elementary_item(&rows, without_subscripts(item)).ok()?.number)
+        Conditions::parse(when, &|item| {
+            elementary_item(&rows, without_subscripts(item))
+                .ok()?
+                .number
+        })
     }
 
     /// The lookup tables that valid templates use.
@@ -292,10 +329,18 @@ impl Mapping {
         &self,
         templates: impl Iterator<Item = &'t String>,
     ) -> Vec<(&String, &LookupTable)> {
-        let templates: Vec<Template> = templates.filter_map(|text| Template::parse(text).ok()).collect();
-        let used: Vec<&str> =
-            templates.iter().flat_map(Template::inputs).flat_map(|(_, tables)| tables).collect();
-        self.lookups.iter().filter(|(name, _)| used.contains(&name.as_str())).collect()
+        let templates: Vec<Template> = templates
+            .filter_map(|text| Template::parse(text).ok())
+            .collect();
+        let used: Vec<&str> = templates
+            .iter()
+            .flat_map(Template::inputs)
+            .flat_map(|(_, tables)| tables)
+            .collect();
+        self.lookups
+            .iter()
+            .filter(|(name, _)| used.contains(&name.as_str()))
+            .collect()
     }
 
     /// Checks templates against the items of a dataset, or against nothing.
@@ -310,7 +355,8 @@ impl Mapping {
             .transpose()
             .map_err(|error| format!("{place}: {error}"))?;
         for text in templates {
-            self.check_template(text, rows.as_deref()).map_err(|error| format!("{place}: {error}"))?;
+            self.check_template(text, rows.as_deref())
+                .map_err(|error| format!("{place}: {error}"))?;
         }
         Ok(())
     }
@@ -329,7 +375,9 @@ impl Mapping {
 
         // The default entry would hide a key that can never match.
         for (item, table) in template.lookup_keys() {
-            let Some(format) = elementary_item(rows, without_subscripts(item))?.number else { continue };
+            let Some(format) = elementary_item(rows, without_subscripts(item))?.number else {
+                continue;
+            };
             let mut keys = self.lookups[table].values.keys();
             if let Some(key) = keys.find(|key| *key != ANY_KEY && !has_format(key, format)) {
                 let form = match format {
@@ -349,8 +397,9 @@ impl Mapping {
             return Err(Error("needs `items` and `fields`".to_owned()));
         }
         for item in &total.items {
-            let (dataset, name) =
-                item.rsplit_once('.').ok_or_else(|| format!("write {item:?} as DATASET.ITEM"))?;
+            let (dataset, name) = item
+                .rsplit_once('.')
+                .ok_or_else(|| format!("write {item:?} as DATASET.ITEM"))?;
             elementary_item(&self.layout(dataset)?.1.rows(), name)?;
         }
         Ok(())
@@ -360,7 +409,9 @@ impl Mapping {
     pub fn validate(&self) -> Result<(), String> {
         for name in self.datasets.keys() {
             if name.starts_with('.')
-                || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
+                || !name
+                    .bytes()
+                    .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
             {
                 return Err(format!(
                     "datasets: {name:?} must be a file name of letters, digits, '.', '_' and '-'"
@@ -385,7 +436,8 @@ impl Mapping {
                 .map_err(|error| format!("records[{index}]: {error}"))?;
         }
         for (name, total) in &self.control_totals {
-            self.check_control_total(total).map_err(|error| format!("control_totals.{name}: {error}"))?;
+            self.check_control_total(total)
+                .map_err(|error| format!("control_totals.{name}: {error}"))?;
         }
         if let Some(rule) = &self.fallback {
             self.check("fallback", Some(&rule.dataset), [])?;
@@ -396,11 +448,18 @@ impl Mapping {
         }
         let is_invalid = |it: &BreakExplanation| {
             it.reason.trim().is_empty()
-                || it.up_to.as_ref().is_some_and(|limit| Decimal::parse(limit).is_none())
+                || it
+                    .up_to
+                    .as_ref()
+                    .is_some_and(|limit| Decimal::parse(limit).is_none())
         };
         match self.explained.iter().position(is_invalid) {
-            Some(index) => Err(format!("explained[{index}]: needs a reason, and `up_to` must be a decimal")),
-            None if self.records.is_empty() => Err("records: at least one rule is required".to_owned()),
+            Some(index) => Err(format!(
+                "explained[{index}]: needs a reason, and `up_to` must be a decimal"
+            )),
+            None if self.records.is_empty() => {
+                Err("records: at least one rule is required".to_owned())
+            }
             None => Ok(()),
         }
     }
@@ -408,8 +467,13 @@ impl Mapping {
 
 impl ReplayRule {
     pub(crate) fn templates(&self) -> impl Iterator<Item = &String> {
-        let requests = self.requests.iter().flat_map(|it| it.when.keys().chain([&it.path, &it.body]));
-        [&self.id, &self.outcome, &self.affects].into_iter().chain(requests)
+        let requests = self
+            .requests
+            .iter()
+            .flat_map(|it| it.when.keys().chain([&it.path, &it.body]));
+        [&self.id, &self.outcome, &self.affects]
+            .into_iter()
+            .chain(requests)
     }
 }
 
@@ -434,7 +498,10 @@ fn elementary_item<'r>(rows: &'r [LayoutRow], name: &str) -> Result<&'r LayoutRo
 
 /// Parses the templates of fields.
 pub(crate) fn parse_fields(fields: &Fields) -> Result<Vec<(String, Template)>, String> {
-    fields.iter().map(|(name, text)| Ok((name.clone(), Template::parse(text)?))).collect()
+    fields
+        .iter()
+        .map(|(name, text)| Ok((name.clone(), Template::parse(text)?)))
+        .collect()
 }
 
 #[cfg(test)]
@@ -454,11 +521,23 @@ mod tests {
         validate(MAPPING).unwrap();
 
         for (valid, invalid, expected) in [
-            ("KIND|lookup:kinds", "IS-OPEN", "IS-OPEN is a condition of level 88"),
-            ("KIND|lookup:kinds", "PART", "PART is not an elementary item"),
+            (
+                "KIND|lookup:kinds",
+                "IS-OPEN",
+                "IS-OPEN is a condition of level 88",
+            ),
+            (
+                "KIND|lookup:kinds",
+                "PART",
+                "PART is not an elementary item",
+            ),
             ("KIND|lookup:kinds", "KIND", "is a number, and never equals"),
             ("\"01\"", "\"1\"", "write it with 2 digits"),
-            ("DATA.KIND", "DATA.PART", "control_totals.all: PART is not an elementary item"),
+            (
+                "DATA.KIND",
+                "DATA.PART",
+                "control_totals.all: PART is not an elementary item",
+            ),
             ("DATA.KIND", "KIND", "as DATASET.ITEM"),
         ] {
             let error = validate(&MAPPING.replace(valid, invalid)).unwrap_err();

@@ -85,31 +85,55 @@ pub struct Reconciliation {
 impl Reconciliation {
     /// The findings for a signed report.
     pub fn verdicts(&self) -> Vec<Verdict> {
-        let verdict = |name, holds, detail| Verdict { name, holds: Some(holds), unknown: false, detail };
-        let breaks = format!("{} unexplained, {} explained", self.unexplained, self.explained);
+        let verdict = |name, holds, detail| Verdict {
+            name,
+            holds: Some(holds),
+            unknown: false,
+            detail,
+        };
+        let breaks = format!(
+            "{} unexplained, {} explained",
+            self.unexplained, self.explained
+        );
         let counts = self.counts.iter().map(|(kind, (read, found))| {
             verdict(
                 format!("{kind} records"),
                 read == found,
-                format!("{read} read = {found} loaded + {} rejected or missing", read - found),
+                format!(
+                    "{read} read = {found} loaded + {} rejected or missing",
+                    read - found
+                ),
             )
         });
         let residuals = self
             .residuals
             .iter()
             .map(|(name, sum)| verdict(format!("{name} is zero"), is_zero(sum), sum.clone()));
-        let totals = self.totals.iter().map(|Total { kind, field, group, source, target, difference }| {
-            verdict(
-                format!("{kind} {field}: {group}"),
-                is_zero(difference),
-                format!("source {source}, target {target}, difference {difference}"),
-            )
-        });
-        std::iter::once(verdict("no unexplained break".to_owned(), self.unexplained == 0, breaks))
-            .chain(counts)
-            .chain(residuals)
-            .chain(totals)
-            .collect()
+        let totals = self.totals.iter().map(
+            |Total {
+                 kind,
+                 field,
+                 group,
+                 source,
+                 target,
+                 difference,
+             }| {
+                verdict(
+                    format!("{kind} {field}: {group}"),
+                    is_zero(difference),
+                    format!("source {source}, target {target}, difference {difference}"),
+                )
+            },
+        );
+        std::iter::once(verdict(
+            "no unexplained break".to_owned(),
+            self.unexplained == 0,
+            breaks,
+        ))
+        .chain(counts)
+        .chain(residuals)
+        .chain(totals)
+        .collect()
     }
 }
 
@@ -129,29 +153,54 @@ struct Comparison<'a> {
 
 impl Comparison<'_> {
     fn report(&mut self, found: Break, is_explainable: bool) -> Result<(), Error> {
-        let difference = found.difference.as_deref().and_then(Decimal::parse).map(Decimal::abs);
-        let explanation = self.extract.mapping.explained.iter().filter(|_| is_explainable).find(|it| {
-            let is_within = |limit: &String| difference.is_some() && difference <= Decimal::parse(limit);
-            (&it.kind, &it.field) == (&found.kind, &found.field)
-                && it.key.as_ref().is_none_or(|key| *key == found.key)
-                && it.up_to.as_ref().is_none_or(is_within)
-        });
-        *if explanation.is_some() { &mut self.result.explained } else { &mut self.result.unexplained } += 1;
-        self.observer.found(Break { explanation: explanation.map(|it| it.reason.clone()), ..found })
+        let difference = found
+            .difference
+            .as_deref()
+            .and_then(Decimal::parse)
+            .map(Decimal::abs);
+        let explanation = self
+            .extract
+            .mapping
+            .explained
+            .iter()
+            .filter(|_| is_explainable)
+            .find(|it| {
+                let is_within =
+                    |limit: &String| difference.is_some() && difference <= Decimal::parse(limit);
+                (&it.kind, &it.field) == (&found.kind, &found.field)
+                    && it.key.as_ref().is_none_or(|key| *key == found.key)
+                    && it.up_to.as_ref().is_none_or(is_within)
+            });
+        *if explanation.is_some() {
+            &mut self.result.explained
+        } else {
+            &mut self.result.unexplained
+        } += 1;
+        self.observer.found(Break {
+            explanation: explanation.map(|it| it.reason.clone()),
+            ..found
+        })
     }
 
     fn add_to_totals(&mut self, (index, kind): (usize, &RecordType), side: usize, record: &Fields) {
         let amounts: Vec<_> = kind
             .amounts
             .iter()
-            .map(|name| record.get(name).and_then(|text| Decimal::parse(text)).unwrap_or_default())
+            .map(|name| {
+                record
+                    .get(name)
+                    .and_then(|text| Decimal::parse(text))
+                    .unwrap_or_default()
+            })
             .collect();
         for (grouping, fields) in kind.groupings.iter().enumerate() {
             let sums = self
                 .sums
                 .entry((index, grouping, key_of(fields, record)))
                 .or_insert_with(|| vec![Default::default(); amounts.len()]);
-            sums.iter_mut().zip(&amounts).for_each(|(sum, amount)| sum[side] += *amount);
+            sums.iter_mut()
+                .zip(&amounts)
+                .for_each(|(sum, amount)| sum[side] += *amount);
         }
     }
 
@@ -162,15 +211,16 @@ impl Comparison<'_> {
         source: &Fields,
         target: Option<&Fields>,
     ) -> Result<(), Error> {
-        let found = |field: &str, source_text: &str, target: &str, difference: Option<Decimal>| Break {
-            kind: kind.name.clone(),
-            key: key_of(&kind.key, source),
-            field: field.to_owned(),
-            source: source_text.to_owned(),
-            target: target.to_owned(),
-            difference: difference.map(|it| it.to_string()),
-            explanation: None,
-        };
+        let found =
+            |field: &str, source_text: &str, target: &str, difference: Option<Decimal>| Break {
+                kind: kind.name.clone(),
+                key: key_of(&kind.key, source),
+                field: field.to_owned(),
+                source: source_text.to_owned(),
+                target: target.to_owned(),
+                difference: difference.map(|it| it.to_string()),
+                explanation: None,
+            };
         self.add_to_totals((index, kind), 0, source);
         let Some(target) = target else {
             return self.report(found(RECORD, "present", "missing", None), true);
@@ -185,7 +235,11 @@ impl Comparison<'_> {
             .chain(&kind.numbers)
             .filter(|name| is_takeover && !source.contains_key(*name) && target.contains_key(*name))
             .map(|name| (name, "0"));
-        for (name, expected) in source.iter().map(|(name, value)| (name, value.as_str())).chain(omitted) {
+        for (name, expected) in source
+            .iter()
+            .map(|(name, value)| (name, value.as_str()))
+            .chain(omitted)
+        {
             let actual = target.get(name).map_or("", String::as_str);
             if actual == expected {
                 continue;
@@ -209,7 +263,11 @@ impl Comparison<'_> {
         kind: &RecordType,
         chunk: &Chunk,
     ) -> Result<Vec<bool>, Error> {
-        let keys = chunk.records.iter().map(|(_, record)| identifying_fields(kind, record)).collect();
+        let keys = chunk
+            .records
+            .iter()
+            .map(|(_, record)| identifying_fields(kind, record))
+            .collect();
         let stored = target.lookup(kind, keys).await?;
         for ((_, source), stored) in chunk.records.iter().zip(&stored) {
             self.compare((chunk.kind, kind), source, stored.as_ref())?;
@@ -252,9 +310,17 @@ impl Comparison<'_> {
     /// Must follow the comparison of all records, which sums the application's side.
     async fn compare_control_totals(&mut self, types: &[RecordType]) -> Result<(), Error> {
         let item_sums = self.extract.read_with(ItemSums::read).await?;
-        let checks = control_totals::check(&self.extract.mapping, types, &item_sums, &self.stored_sums)?;
+        let checks =
+            control_totals::check(&self.extract.mapping, types, &item_sums, &self.stored_sums)?;
 
-        for Check { name, source, target, detail, is_defective } in checks {
+        for Check {
+            name,
+            source,
+            target,
+            detail,
+            is_defective,
+        } in checks
+        {
             let total = Total {
                 kind: CONTROL_TOTAL.to_owned(),
                 field: name,
@@ -267,10 +333,25 @@ impl Comparison<'_> {
                 self.result.totals.push(total.clone());
             }
             if is_defective || source != target {
-                let Total { kind, field, group, source, target, difference } = total;
+                let Total {
+                    kind,
+                    field,
+                    group,
+                    source,
+                    target,
+                    difference,
+                } = total;
                 let difference = Some(difference);
                 self.report(
-                    Break { kind, key: group, field, source, target, difference, explanation: None },
+                    Break {
+                        kind,
+                        key: group,
+                        field,
+                        source,
+                        target,
+                        difference,
+                        explanation: None,
+                    },
                     true,
                 )?;
             }
@@ -281,14 +362,30 @@ impl Comparison<'_> {
     /// Counts a chunk, and reports the records that the mapping rejects.
     fn count(&mut self, kind: &RecordType, chunk: &Chunk, found: usize) -> Result<(), Error> {
         let counts = self.result.counts.entry(kind.name.clone()).or_default();
-        *counts = (counts.0 + (chunk.records.len() + chunk.rejections.len()) as u64, counts.1 + found as u64);
+        *counts = (
+            counts.0 + (chunk.records.len() + chunk.rejections.len()) as u64,
+            counts.1 + found as u64,
+        );
         self.observer.progress(&kind.name, counts.0);
         for rejection in &chunk.rejections {
-            let key =
-                rejection.key.clone().unwrap_or_else(|| format!("{}#{}", chunk.dataset, rejection.record));
-            let (kind, field, source) = (kind.name.clone(), RECORD.to_owned(), rejection.reason.clone());
+            let key = rejection
+                .key
+                .clone()
+                .unwrap_or_else(|| format!("{}#{}", chunk.dataset, rejection.record));
+            let (kind, field, source) = (
+                kind.name.clone(),
+                RECORD.to_owned(),
+                rejection.reason.clone(),
+            );
             self.report(
-                Break { kind, key, field, source, target: "rejected".to_owned(), ..Break::default() },
+                Break {
+                    kind,
+                    key,
+                    field,
+                    source,
+                    target: "rejected".to_owned(),
+                    ..Break::default()
+                },
                 true,
             )?;
         }
@@ -302,9 +399,13 @@ impl Comparison<'_> {
         types: &[RecordType],
         mut expected: BTreeMap<(usize, String), Fields>,
     ) -> Result<(), Error> {
-        let (mut actual, mut residuals) = (BTreeMap::<_, Fields>::new(), BTreeMap::<String, Decimal>::new());
+        let (mut actual, mut residuals) = (
+            BTreeMap::<_, Fields>::new(),
+            BTreeMap::<String, Decimal>::new(),
+        );
         let number = |text: &str| {
-            Decimal::parse(text).ok_or_else(|| format!("the application reports the invalid total {text:?}"))
+            Decimal::parse(text)
+                .ok_or_else(|| format!("the application reports the invalid total {text:?}"))
         };
         for unit in target.totals().await? {
             for (name, share) in &unit.residuals {
@@ -315,26 +416,40 @@ impl Comparison<'_> {
                     let sum = actual
                         .entry((index, key_of(&kind.key, share)))
                         .or_insert_with(|| key_fields(kind, share));
-                    for (name, amount) in share.iter().filter(|(name, _)| kind.amounts.contains(name)) {
+                    for (name, amount) in
+                        share.iter().filter(|(name, _)| kind.amounts.contains(name))
+                    {
                         let mut amount = number(amount)?;
-                        amount += sum.get(name).map_or(Ok(Decimal::default()), |earlier| number(earlier))?;
+                        amount += sum
+                            .get(name)
+                            .map_or(Ok(Decimal::default()), |earlier| number(earlier))?;
                         sum.insert(name.clone(), amount.to_string());
                     }
                 }
             }
         }
         for (key, record) in &actual {
-            expected.entry(key.clone()).or_insert_with(|| key_fields(&types[key.0], record));
+            expected
+                .entry(key.clone())
+                .or_insert_with(|| key_fields(&types[key.0], record));
         }
         for (key, source) in expected {
             let kind = &types[key.0];
             let zeros = || {
                 key_fields(kind, &source)
                     .into_iter()
-                    .chain(kind.amounts.iter().map(|name| (name.clone(), "0".to_owned())))
+                    .chain(
+                        kind.amounts
+                            .iter()
+                            .map(|name| (name.clone(), "0".to_owned())),
+                    )
                     .collect()
             };
-            self.compare((key.0, kind), &source, Some(&actual.remove(&key).unwrap_or_else(zeros)))?;
+            self.compare(
+                (key.0, kind),
+                &source,
+                Some(&actual.remove(&key).unwrap_or_else(zeros)),
+            )?;
         }
         for (name, sum) in residuals {
             if sum != Decimal::default() {
@@ -390,14 +505,16 @@ impl Comparison<'_> {
                 .zip(values.split('/'))
                 .map(|(name, value)| format!("{name} {value}"))
                 .collect();
-            self.result.totals.extend(kind.amounts.iter().zip(sums).map(|(field, [source, target])| Total {
-                kind: kind.name.clone(),
-                field: field.clone(),
-                group: group.join(", "),
-                source: source.to_string(),
-                target: target.to_string(),
-                difference: (target - source).to_string(),
-            }));
+            self.result.totals.extend(kind.amounts.iter().zip(sums).map(
+                |(field, [source, target])| Total {
+                    kind: kind.name.clone(),
+                    field: field.clone(),
+                    group: group.join(", "),
+                    source: source.to_string(),
+                    target: target.to_string(),
+                    difference: (target - source).to_string(),
+                },
+            ));
         }
         self.result
     }
@@ -423,7 +540,11 @@ pub async fn reconcile(
     observer: &mut dyn Observer<Break>,
 ) -> Result<Reconciliation, Error> {
     let types = target.types().await?;
-    let revisions = if scope == Scope::Takeover { Some(target.revisions().await?) } else { None };
+    let revisions = if scope == Scope::Takeover {
+        Some(target.revisions().await?)
+    } else {
+        None
+    };
 
     let mut comparison = Comparison {
         extract,
@@ -435,12 +556,16 @@ pub async fn reconcile(
     };
     let (mut chunks, mut totals) = (extract.stream(&types), BTreeMap::new());
     while let Some(chunk) = chunks.recv().await.transpose()? {
-        let (kind, records) = (&types[chunk.kind], chunk.records.iter().map(|(_, record)| record));
+        let (kind, records) = (
+            &types[chunk.kind],
+            chunk.records.iter().map(|(_, record)| record),
+        );
         match kind.role {
             RecordRole::Total | RecordRole::Transient if scope == Scope::Records => {}
             RecordRole::Total => {
-                totals
-                    .extend(records.map(|record| ((chunk.kind, key_of(&kind.key, record)), record.clone())));
+                totals.extend(
+                    records.map(|record| ((chunk.kind, key_of(&kind.key, record)), record.clone())),
+                );
                 comparison.count(kind, &chunk, chunk.records.len())?;
             }
             RecordRole::Entity | RecordRole::Transient => {
@@ -459,7 +584,9 @@ pub async fn reconcile(
     let result = comparison.finish(&types);
     if let Some(revisions) = revisions {
         let delta = extract.read_with(Extract::delta_digest).await?;
-        target.record_verdict(revisions, result.unexplained == 0, delta).await?;
+        target
+            .record_verdict(revisions, result.unexplained == 0, delta)
+            .await?;
     }
     Ok(result)
 }

@@ -64,13 +64,23 @@ struct Transaction {
 
 /// Maps the whole file before anything is sent, because a skipped transaction would falsify all later ones.
 fn read(extract: &Extract, rule: &ReplayRule) -> Result<Vec<Transaction>, String> {
-    let (tables, mut transactions, mut ids) =
-        (extract.tables(rule.templates())?, Vec::new(), BTreeSet::new());
-    let (id, outcome, affects) =
-        (Template::parse(&rule.id)?, Template::parse(&rule.outcome)?, Template::parse(&rule.affects)?);
+    let (tables, mut transactions, mut ids) = (
+        extract.tables(rule.templates())?,
+        Vec::new(),
+        BTreeSet::new(),
+    );
+    let (id, outcome, affects) = (
+        Template::parse(&rule.id)?,
+        Template::parse(&rule.outcome)?,
+        Template::parse(&rule.affects)?,
+    );
     let requests = rule.requests.iter().map(|request| {
         let when = extract.mapping.conditions(&rule.dataset, &request.when)?;
-        Ok((when, Template::parse(&request.path)?, Template::parse(&request.body)?))
+        Ok((
+            when,
+            Template::parse(&request.path)?,
+            Template::parse(&request.body)?,
+        ))
     });
     let requests = requests.collect::<Result<Vec<_>, String>>()?;
     let escape = |value: &str, out: &mut String| {
@@ -81,14 +91,19 @@ fn read(extract: &Extract, rule: &ReplayRule) -> Result<Vec<Transaction>, String
         let map = || {
             let values = values.map_err(|reject| format!("{}: {}", reject.field, reject.reason))?;
             let mut matching = requests.iter().filter_map(|(when, path, body)| {
-                when.hold(values, &tables).map(|holds| holds.then_some((path, body))).transpose()
+                when.hold(values, &tables)
+                    .map(|holds| holds.then_some((path, body)))
+                    .transpose()
             });
-            let (path, body) = matching.next().ok_or("no request of the mapping applies")??;
+            let (path, body) = matching
+                .next()
+                .ok_or("no request of the mapping applies")??;
             let body = body.render_with(values, &tables, escape)?;
             // The application would reject it, which would pass for agreement with a legacy rejection.
             if !body.is_empty() && serde_json::from_str::<serde::de::IgnoredAny>(&body).is_err() {
                 return Err(
-                    "the body is not JSON; `shift:0` removes the leading zeros of a number".to_owned()
+                    "the body is not JSON; `shift:0` removes the leading zeros of a number"
+                        .to_owned(),
                 );
             }
 
@@ -100,7 +115,11 @@ fn read(extract: &Extract, rule: &ReplayRule) -> Result<Vec<Transaction>, String
                 legacy: render(&outcome)?,
                 target: String::new(),
             };
-            Ok::<_, String>(Transaction { legacy, path: render(path)?, body })
+            Ok::<_, String>(Transaction {
+                legacy,
+                path: render(path)?,
+                body,
+            })
         };
         let transaction = map().map_err(|cause| format!("record {record}: {cause}"))?;
         if !ids.insert(transaction.legacy.id.clone()) {
@@ -121,14 +140,25 @@ pub async fn replay(
     day: &str,
     observer: &mut dyn Observer<Break>,
 ) -> Result<ReplayReport, Error> {
-    let rule = extract.mapping.replay.as_ref().ok_or_else(|| "the mapping has no `replay`".to_owned())?;
-    let (mut report, mut causes_by_key) =
-        (ReplayReport::default(), BTreeMap::<String, BTreeSet<String>>::new());
+    let rule = extract
+        .mapping
+        .replay
+        .as_ref()
+        .ok_or_else(|| "the mapping has no `replay`".to_owned())?;
+    let (mut report, mut causes_by_key) = (
+        ReplayReport::default(),
+        BTreeMap::<String, BTreeSet<String>>::new(),
+    );
     for Transaction { legacy, path, body } in read(extract, rule)? {
         let key = format!("{day}-{}", legacy.id);
         let response = target
             .gateways
-            .send(Method::POST, &path, Some(&key), Some(("application/json", body.into_bytes())))
+            .send(
+                Method::POST,
+                &path,
+                Some(&key),
+                Some(("application/json", body.into_bytes())),
+            )
             .await?;
         let outcome = match response.status() {
             status if status.is_success() => POSTED.to_owned(),
@@ -137,9 +167,10 @@ pub async fn replay(
                     "the token does not permit POST {path}; extend hooks.import.token"
                 )));
             }
-            status => {
-                response.json::<Problem>().await.map_or_else(|_| status.to_string(), |problem| problem.code)
-            }
+            status => response
+                .json::<Problem>()
+                .await
+                .map_or_else(|_| status.to_string(), |problem| problem.code),
         };
         observer.progress("transaction", legacy.record);
         *report.legacy.entry(legacy.legacy.clone()).or_default() += 1;
@@ -147,15 +178,25 @@ pub async fn replay(
         if (legacy.legacy == POSTED) != (outcome == POSTED) {
             let cause = format!("legacy: {}; target: {outcome}", legacy.legacy);
             report.causes.entry(cause.clone()).or_default().transactions += 1;
-            causes_by_key.entry(legacy.key.clone()).or_default().insert(cause);
-            report.differences.push(Difference { target: outcome, ..legacy });
+            causes_by_key
+                .entry(legacy.key.clone())
+                .or_default()
+                .insert(cause);
+            report.differences.push(Difference {
+                target: outcome,
+                ..legacy
+            });
         }
     }
     reconcile(extract, target, Scope::Records, &mut report.breaks).await?;
     report.breaks.retain(|found| found.explanation.is_none());
     let none = BTreeSet::from([NO_CAUSE.to_owned()]);
     for found in &report.breaks {
-        for cause in causes_by_key.get(&found.key).filter(|_| found.difference.is_some()).unwrap_or(&none) {
+        for cause in causes_by_key
+            .get(&found.key)
+            .filter(|_| found.difference.is_some())
+            .unwrap_or(&none)
+        {
             report.causes.entry(cause.clone()).or_default().breaks += 1;
         }
         observer.found(found.clone())?;

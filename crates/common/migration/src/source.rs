@@ -84,21 +84,31 @@ pub(crate) struct Chunk {
 
 /// The values of some fields, joined by slashes.
 pub(crate) fn key_of(fields: &[String], record: &Fields) -> String {
-    fields.iter().map(|name| record.get(name).map_or("", String::as_str)).collect::<Vec<_>>().join("/")
+    fields
+        .iter()
+        .map(|name| record.get(name).map_or("", String::as_str))
+        .collect::<Vec<_>>()
+        .join("/")
 }
 
 fn type_index(types: &[RecordType], name: &str) -> Result<usize, Error> {
-    types.iter().position(|kind| kind.name == name).ok_or_else(|| {
-        Error(format!(
-            "the application imports no {name:?}; it has {}",
-            join(types.iter().map(|kind| &kind.name))
-        ))
-    })
+    types
+        .iter()
+        .position(|kind| kind.name == name)
+        .ok_or_else(|| {
+            Error(format!(
+                "the application imports no {name:?}; it has {}",
+                join(types.iter().map(|kind| &kind.name))
+            ))
+        })
 }
 
 /// The record that `record` reserves; see [`RecordType::reserves`].
 fn reservation(sources: &Fields, record: &Fields) -> Fields {
-    sources.iter().filter_map(|(name, source)| Some((name.clone(), record.get(source)?.clone()))).collect()
+    sources
+        .iter()
+        .filter_map(|(name, source)| Some((name.clone(), record.get(source)?.clone())))
+        .collect()
 }
 
 impl Chunk {
@@ -129,7 +139,8 @@ impl Extract {
     ) -> Result<T, Error> {
         let extract = self.clone();
         let task = tokio::task::spawn_blocking(move || read(&extract));
-        task.await.map_err(|error| format!("cannot read the extract: {error}"))?
+        task.await
+            .map_err(|error| format!("cannot read the extract: {error}"))?
     }
 
     /// Identifies a delta by the SHA-256 of its mapping and datasets; `None` for a full extract. It blocks.
@@ -169,35 +180,53 @@ impl Extract {
             .map_err(|error| failed(&error))?;
         let flattener = Flattener::new(&self.mapping.layout(dataset)?.1);
         let mut values = Values::new();
-        let result =
-            for_each_record((&codec, framing), BufReader::with_capacity(1 << 18, file), |number, record| {
+        let result = for_each_record(
+            (&codec, framing),
+            BufReader::with_capacity(1 << 18, file),
+            |number, record| {
                 let record = record.map(|object| flattener.flatten(object, &mut values));
                 visit(number, record.map(|()| &values)).map_err(io::Error::other)
-            });
+            },
+        );
         result.map_err(|error| failed(&error))
     }
 
     /// Builds the lookup tables that the templates use. An unreadable or ambiguous entry is an error, because it could
     /// assign an account to the wrong customer.
-    pub(crate) fn tables<'t>(&self, templates: impl Iterator<Item = &'t String>) -> Result<Tables, String> {
+    pub(crate) fn tables<'t>(
+        &self,
+        templates: impl Iterator<Item = &'t String>,
+    ) -> Result<Tables, String> {
         let (mut tables, none) = (Tables::new(), Tables::new());
         for (name, table) in self.mapping.tables_of(templates) {
-            let (mut entries, key, value) =
-                (Values::new(), Template::parse(&table.key)?, Template::parse(&table.value)?);
+            let (mut entries, key, value) = (
+                Values::new(),
+                Template::parse(&table.key)?,
+                Template::parse(&table.value)?,
+            );
             if let Some(dataset) = &table.dataset {
                 let conditions = self.mapping.conditions(dataset, &table.when)?;
                 self.read(dataset, |number, values| {
-                    let failed = |cause: String| format!("record {number}, for the lookup {name}: {cause}");
-                    let values =
-                        values.map_err(|reject| failed(format!("{}: {}", reject.field, reject.reason)))?;
-                    if !conditions.hold(values, &none).map_err(|Error(cause)| failed(cause))? {
+                    let failed =
+                        |cause: String| format!("record {number}, for the lookup {name}: {cause}");
+                    let values = values
+                        .map_err(|reject| failed(format!("{}: {}", reject.field, reject.reason)))?;
+                    if !conditions
+                        .hold(values, &none)
+                        .map_err(|Error(cause)| failed(cause))?
+                    {
                         return Ok(());
                     }
                     let value = value.render(values, &none).map_err(failed)?;
-                    let earlier = entries.insert(key.render(values, &none).map_err(failed)?, value.clone());
-                    earlier.filter(|earlier| *earlier != value).map_or(Ok(()), |_| {
-                        Err(failed("its key has another value in an earlier record".to_owned()))
-                    })
+                    let earlier =
+                        entries.insert(key.render(values, &none).map_err(failed)?, value.clone());
+                    earlier
+                        .filter(|earlier| *earlier != value)
+                        .map_or(Ok(()), |_| {
+                            Err(failed(
+                                "its key has another value in an earlier record".to_owned(),
+                            ))
+                        })
                 })?;
             }
             entries.extend(table.values.clone());
@@ -210,12 +239,18 @@ impl Extract {
     pub(crate) fn stream(&self, types: &[RecordType]) -> mpsc::Receiver<Result<Chunk, Error>> {
         let ((sender, receiver), extract, types) = (mpsc::channel(2), self.clone(), types.to_vec());
         tokio::task::spawn_blocking(move || {
-            let emit =
-                |chunk| sender.blocking_send(Ok(chunk)).map_err(|_| "the pass was cancelled".to_owned());
+            let emit = |chunk| {
+                sender
+                    .blocking_send(Ok(chunk))
+                    .map_err(|_| "the pass was cancelled".to_owned())
+            };
             // A panic must not look like the end of the extract.
-            let result =
-                std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| extract.map(&types, &emit)));
-            if let Err(error) = result.unwrap_or_else(|_| Err("the mapping failed unexpectedly".to_owned())) {
+            let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+                extract.map(&types, &emit)
+            }));
+            if let Err(error) =
+                result.unwrap_or_else(|_| Err("the mapping failed unexpectedly".to_owned()))
+            {
                 let _ = sender.blocking_send(Err(Error(error)));
             }
         });
@@ -225,23 +260,47 @@ impl Extract {
     /// The parsed rules, in the application's order of types.
     fn rules(&self, types: &[RecordType]) -> Result<Vec<Rule<'_>>, Error> {
         let mut rules = Vec::new();
-        for RecordRule { kind, dataset, when, fields } in &self.mapping.records {
+        for RecordRule {
+            kind,
+            dataset,
+            when,
+            fields,
+        } in &self.mapping.records
+        {
             let index = type_index(types, kind)?;
-            if let Some(missing) = types[index].key.iter().find(|name| !fields.contains_key(*name)) {
-                return Err(Error(format!("the rule for {kind} lacks the field {missing}")));
+            if let Some(missing) = types[index]
+                .key
+                .iter()
+                .find(|name| !fields.contains_key(*name))
+            {
+                return Err(Error(format!(
+                    "the rule for {kind} lacks the field {missing}"
+                )));
             }
 
             let conditions = self.mapping.conditions(dataset, when)?;
-            rules.push(Rule { kind: index, dataset, conditions, fields: parse_fields(fields)? });
+            rules.push(Rule {
+                kind: index,
+                dataset,
+                conditions,
+                fields: parse_fields(fields)?,
+            });
         }
         rules.sort_by_key(|rule| rule.kind);
         Ok(rules)
     }
 
-    fn map(&self, types: &[RecordType], emit: &dyn Fn(Chunk) -> Result<(), String>) -> Result<(), String> {
+    fn map(
+        &self,
+        types: &[RecordType],
+        emit: &dyn Fn(Chunk) -> Result<(), String>,
+    ) -> Result<(), String> {
         let rules = self.rules(types)?;
         let tables = self.tables(
-            self.mapping.records.iter().flat_map(|rule| rule.when.keys().chain(rule.fields.values())),
+            self.mapping
+                .records
+                .iter()
+                .flat_map(|rule| rule.when.keys().chain(rule.fields.values())),
         )?;
         let mut keys = KeySets::default();
         let mut visited = HashSet::new();
@@ -251,13 +310,21 @@ impl Extract {
             // The first pass over a dataset accounts for the records that no rule can take.
             let is_first = visited.insert(rule.dataset);
             let rejects_unmatched = is_first
-                && self.mapping.datasets.get(rule.dataset).is_some_and(|dataset| !dataset.skip_unmatched);
+                && self
+                    .mapping
+                    .datasets
+                    .get(rule.dataset)
+                    .is_some_and(|dataset| !dataset.skip_unmatched);
             let is_unmatched = |values: &Values| {
                 let mut siblings = rules.iter().filter(|other| other.dataset == rule.dataset);
                 siblings.all(|other| matches!(other.conditions.hold(values, &tables), Ok(false)))
             };
 
-            let empty = || Chunk { kind: rule.kind, dataset: rule.dataset.to_owned(), ..Chunk::default() };
+            let empty = || Chunk {
+                kind: rule.kind,
+                dataset: rule.dataset.to_owned(),
+                ..Chunk::default()
+            };
             let mut chunk = empty();
             self.read(rule.dataset, |number, values| {
                 let mut reject = |key, reason, undecodable| {
@@ -273,18 +340,30 @@ impl Extract {
                 };
                 match values {
                     Ok(values) => match rule.apply(values, &tables) {
-                        Ok(Some(record)) => match keys.admit(types, kind, &record, !self.is_delta) {
-                            Ok(()) => chunk.records.push((number, record)),
-                            Err(Error(reason)) => reject(Some(key_of(&kind.key, &record)), reason, None),
-                        },
+                        Ok(Some(record)) => {
+                            match keys.admit(types, kind, &record, !self.is_delta) {
+                                Ok(()) => chunk.records.push((number, record)),
+                                Err(Error(reason)) => {
+                                    reject(Some(key_of(&kind.key, &record)), reason, None)
+                                }
+                            }
+                        }
                         Ok(None) if rejects_unmatched && is_unmatched(values) => {
-                            reject(None, "record: no rule of the mapping applies".to_owned(), None);
+                            reject(
+                                None,
+                                "record: no rule of the mapping applies".to_owned(),
+                                None,
+                            );
                         }
                         Ok(None) => {}
                         Err(Error(reason)) => reject(None, reason, None),
                     },
                     Err(cause) if is_first => {
-                        reject(None, format!("{}: {}", cause.field, cause.reason), Some(Box::new(cause)));
+                        reject(
+                            None,
+                            format!("{}: {}", cause.field, cause.reason),
+                            Some(Box::new(cause)),
+                        );
                     }
                     Err(_) => {}
                 }
@@ -343,13 +422,23 @@ impl KeySets {
     ) -> Result<(), Error> {
         for (other, fields) in kind.references.iter().filter(|_| checks_references) {
             let hash = self.hasher.hash_one(key_of(fields, record));
-            if !self.seen.get(other).is_some_and(|seen| seen.contains(&hash)) {
-                return Err(Error(format!("{}: the extract has no such {other}", fields.join("/"))));
+            if !self
+                .seen
+                .get(other)
+                .is_some_and(|seen| seen.contains(&hash))
+            {
+                return Err(Error(format!(
+                    "{}: the extract has no such {other}",
+                    fields.join("/")
+                )));
             }
         }
 
         for (name, sources) in &kind.reserves {
-            self.insert(&types[type_index(types, name)?], &reservation(sources, record))?;
+            self.insert(
+                &types[type_index(types, name)?],
+                &reservation(sources, record),
+            )?;
         }
         self.insert(kind, record)
     }
@@ -359,6 +448,9 @@ impl KeySets {
         if self.seen.entry(kind.name.clone()).or_default().insert(hash) {
             return Ok(());
         }
-        Err(Error(format!("{}: duplicates an earlier record", kind.key.join("/"))))
+        Err(Error(format!(
+            "{}: duplicates an earlier record",
+            kind.key.join("/")
+        )))
     }
 }

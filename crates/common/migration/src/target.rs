@@ -27,17 +27,29 @@ pub struct Target {
 
 impl Target {
     /// Units without slots are ignored.
-    pub fn new(gateways: Endpoints, mut units: Vec<Vec<SlotRange>>, import: &str) -> Result<Self, Error> {
+    pub fn new(
+        gateways: Endpoints,
+        mut units: Vec<Vec<SlotRange>>,
+        import: &str,
+    ) -> Result<Self, Error> {
         units.retain(|slots| !slots.is_empty());
         if units.is_empty() {
             return Err(Error("the application has no unit".to_owned()));
         }
-        if import.is_empty() || !import.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
+        if import.is_empty()
+            || !import
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+        {
             return Err(Error(format!(
                 "the name of an import has only letters, digits and '-', unlike {import:?}"
             )));
         }
-        Ok(Self { gateways, units, import: import.to_owned() })
+        Ok(Self {
+            gateways,
+            units,
+            import: import.to_owned(),
+        })
     }
 
     fn prefix(&self, unit: usize) -> String {
@@ -51,7 +63,13 @@ impl Target {
         suffix: &str,
         body: &(impl Serialize + Sync),
     ) -> Result<T, Error> {
-        self.gateways.call(method, &format!("{}/{}{suffix}", self.prefix(unit), self.import), body).await
+        self.gateways
+            .call(
+                method,
+                &format!("{}/{}{suffix}", self.prefix(unit), self.import),
+                body,
+            )
+            .await
     }
 
     async fn call_all<T: DeserializeOwned>(
@@ -60,7 +78,10 @@ impl Target {
         suffix: &str,
         body: &(impl Serialize + Sync),
     ) -> Result<Vec<T>, Error> {
-        try_join_all((0..self.units.len()).map(|unit| self.call(unit, method.clone(), suffix, body))).await
+        try_join_all(
+            (0..self.units.len()).map(|unit| self.call(unit, method.clone(), suffix, body)),
+        )
+        .await
     }
 
     /// Repeats a `POST` at each unit until `is_last` accepts the response.
@@ -87,7 +108,9 @@ impl Target {
 
     /// Changes the import's state in every unit.
     pub async fn set_state(&self, state: ImportState) -> Result<(), Error> {
-        self.call_all::<IgnoredAny>(Method::PUT, "", &ImportChange { state }).await.map(drop)
+        self.call_all::<IgnoredAny>(Method::PUT, "", &ImportChange { state })
+            .await
+            .map(drop)
     }
 
     /// The import in each unit.
@@ -107,19 +130,35 @@ impl Target {
 
     /// Removes the records of a discarded or returned import.
     pub async fn unload(&self) -> Result<(), Error> {
-        self.repeat("/unload", |has_more: &bool| !has_more).await.map(drop)
+        self.repeat("/unload", |has_more: &bool| !has_more)
+            .await
+            .map(drop)
     }
 
     /// Sends an empty batch to every unit. A reconciliation is of the whole import, so a load must also void it in the units
     /// that get no record.
-    pub(crate) async fn announce(&self, kind: &RecordType, header: &RecordBatch) -> Result<(), Error> {
-        let batch = RecordBatch { kind: kind.name.clone(), ..header.clone() };
-        self.call_all::<IgnoredAny>(Method::POST, "/records", &batch).await.map(drop)
+    pub(crate) async fn announce(
+        &self,
+        kind: &RecordType,
+        header: &RecordBatch,
+    ) -> Result<(), Error> {
+        let batch = RecordBatch {
+            kind: kind.name.clone(),
+            ..header.clone()
+        };
+        self.call_all::<IgnoredAny>(Method::POST, "/records", &batch)
+            .await
+            .map(drop)
     }
 
     /// The import's revision in each unit.
     pub(crate) async fn revisions(&self) -> Result<Vec<u64>, Error> {
-        Ok(self.status().await?.iter().map(|unit| unit.revision).collect())
+        Ok(self
+            .status()
+            .await?
+            .iter()
+            .map(|unit| unit.revision)
+            .collect())
     }
 
     /// Records the result of a reconciliation that started at `revisions`. Fails if any unit has taken a batch since.
@@ -137,14 +176,22 @@ impl Target {
         }
 
         let requests = revisions.into_iter().enumerate().map(|(unit, revision)| {
-            let verdict = ImportVerdict { revision, is_clean, delta: delta.clone() };
-            async move { self.call::<IgnoredAny>(unit, Method::PUT, "/reconciliation", &verdict).await }
+            let verdict = ImportVerdict {
+                revision,
+                is_clean,
+                delta: delta.clone(),
+            };
+            async move {
+                self.call::<IgnoredAny>(unit, Method::PUT, "/reconciliation", &verdict)
+                    .await
+            }
         });
         try_join_all(requests).await.map(drop)
     }
 
     pub(crate) async fn totals(&self) -> Result<Vec<ImportTotals>, Error> {
-        self.repeat("/totals", |totals: &ImportTotals| totals.is_complete).await
+        self.repeat("/totals", |totals: &ImportTotals| totals.is_complete)
+            .await
     }
 
     pub(crate) async fn counts(&self) -> Result<Vec<BTreeMap<String, u64>>, Error> {
@@ -159,8 +206,9 @@ impl Target {
         for unit in 0..self.units.len() {
             let mut next = Some(String::new());
             while let Some(after) = next {
-                let page: ExportPage =
-                    self.call(unit, Method::GET, &format!("/export?after={after}"), &()).await?;
+                let page: ExportPage = self
+                    .call(unit, Method::GET, &format!("/export?after={after}"), &())
+                    .await?;
                 page.records.into_iter().try_for_each(&mut visit)?;
                 next = page.next;
             }
@@ -178,19 +226,34 @@ impl Target {
         let mut shares = vec![Vec::new(); self.units.len()];
         for (index, record) in records.into_iter().enumerate() {
             let slot = slot_of(record.get(&kind.route_by).map_or(&[][..], String::as_bytes));
-            let unit = self.units.iter().position(|slots| slots.iter().any(|range| range.contains(slot)));
-            shares[unit.ok_or_else(|| format!("no unit owns slot {}", slot.get()))?].push((index, record));
+            let unit = self
+                .units
+                .iter()
+                .position(|slots| slots.iter().any(|range| range.contains(slot)));
+            shares[unit.ok_or_else(|| format!("no unit owns slot {}", slot.get()))?]
+                .push((index, record));
         }
         let each = |(unit, mut share): (usize, Vec<(usize, Fields)>)| async move {
             let mut responses = Vec::new();
             while !share.is_empty() {
                 let (indexes, records) = share.drain(..share.len().min(BATCH_RECORDS_MAX)).unzip();
-                let batch = RecordBatch { kind: kind.name.clone(), records, ..header.clone() };
-                responses.push((indexes, self.call(unit, Method::POST, suffix, &batch).await?));
+                let batch = RecordBatch {
+                    kind: kind.name.clone(),
+                    records,
+                    ..header.clone()
+                };
+                responses.push((
+                    indexes,
+                    self.call(unit, Method::POST, suffix, &batch).await?,
+                ));
             }
             Ok::<_, Error>(responses)
         };
-        Ok(try_join_all(shares.into_iter().enumerate().map(each)).await?.into_iter().flatten().collect())
+        Ok(try_join_all(shares.into_iter().enumerate().map(each))
+            .await?
+            .into_iter()
+            .flatten()
+            .collect())
     }
 
     /// Loads records, and returns the reason of each rejection by index.
@@ -200,7 +263,9 @@ impl Target {
         header: &RecordBatch,
         records: Vec<Fields>,
     ) -> Result<BTreeMap<usize, String>, Error> {
-        let responses = self.scatter::<BatchResult>("/records", (kind, header), records).await?;
+        let responses = self
+            .scatter::<BatchResult>("/records", (kind, header), records)
+            .await?;
         let rejected = responses.into_iter().flat_map(|(indexes, result)| {
             result
                 .rejected
@@ -217,10 +282,14 @@ impl Target {
         records: Vec<Fields>,
     ) -> Result<Vec<Option<Fields>>, Error> {
         let mut stored = vec![None; records.len()];
-        for (indexes, found) in
-            self.scatter::<Vec<Option<Fields>>>("/lookup", (kind, &RecordBatch::default()), records).await?
+        for (indexes, found) in self
+            .scatter::<Vec<Option<Fields>>>("/lookup", (kind, &RecordBatch::default()), records)
+            .await?
         {
-            indexes.into_iter().zip(found).for_each(|(index, record)| stored[index] = record);
+            indexes
+                .into_iter()
+                .zip(found)
+                .for_each(|(index, record)| stored[index] = record);
         }
         Ok(stored)
     }

@@ -35,8 +35,11 @@ enum Filter {
 
 impl Filter {
     fn parse(text: &str) -> Result<Self, String> {
-        let number =
-            |digits: &str| digits.parse::<u8>().map_err(|_| format!("{text}: expected a number up to 255"));
+        let number = |digits: &str| {
+            digits
+                .parse::<u8>()
+                .map_err(|_| format!("{text}: expected a number up to 255"))
+        };
         Ok(match text.split_once(':').unwrap_or((text, "")) {
             ("negate", "") => Self::Negate,
             ("abs", "") => Self::Abs,
@@ -59,7 +62,12 @@ impl Filter {
         Ok(match self {
             Self::Negate => (Decimal::default() - number()?).text(0),
             Self::Abs => number()?.abs().text(0),
-            Self::Sign => if number()? < Decimal::default() { "-" } else { "+" }.to_owned(),
+            Self::Sign => if number()? < Decimal::default() {
+                "-"
+            } else {
+                "+"
+            }
+            .to_owned(),
             Self::Shift(places) => number()?.shift(*places).ok_or("is too large")?.text(0),
             Self::Pad(width) if value.bytes().all(|byte| byte.is_ascii_digit()) => {
                 format!("{:0>width$}", value.trim_start_matches('0'))
@@ -69,9 +77,12 @@ impl Filter {
                 .map_err(|_| format!("is not a date of the form {format}"))?
                 .to_string(),
             Self::Lookup(name) => {
-                let found =
-                    tables.get(name).and_then(|table| table.get(value).or_else(|| table.get(ANY_KEY)));
-                found.ok_or_else(|| format!("has no entry in the lookup {name}"))?.clone()
+                let found = tables
+                    .get(name)
+                    .and_then(|table| table.get(value).or_else(|| table.get(ANY_KEY)));
+                found
+                    .ok_or_else(|| format!("has no entry in the lookup {name}"))?
+                    .clone()
             }
         })
     }
@@ -97,10 +108,16 @@ impl Template {
     /// The fields that it reads, each with the lookup tables that its filters use.
     pub(crate) fn inputs(&self) -> impl Iterator<Item = (&str, Vec<&str>)> {
         self.0.iter().filter_map(|part| {
-            let Part::Field(name, filters) = part else { return None };
-            let tables = filters
-                .iter()
-                .filter_map(|it| if let Filter::Lookup(table) = it { Some(table.as_str()) } else { None });
+            let Part::Field(name, filters) = part else {
+                return None;
+            };
+            let tables = filters.iter().filter_map(|it| {
+                if let Filter::Lookup(table) = it {
+                    Some(table.as_str())
+                } else {
+                    None
+                }
+            });
             Some((name.as_str(), tables.collect()))
         })
     }
@@ -108,15 +125,21 @@ impl Template {
     /// Each field whose unfiltered text is a lookup key, with the table.
     pub(crate) fn lookup_keys(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.iter().filter_map(|part| {
-            let Part::Field(name, filters) = part else { return None };
-            let Filter::Lookup(table) = filters.first()? else { return None };
+            let Part::Field(name, filters) = part else {
+                return None;
+            };
+            let Filter::Lookup(table) = filters.first()? else {
+                return None;
+            };
             Some((name.as_str(), table.as_str()))
         })
     }
 
     /// Whether it is a single numeric field, or the result of arithmetic.
     pub(crate) fn yields_number(&self, is_numeric: impl Fn(&str) -> bool) -> bool {
-        let [Part::Field(name, filters)] = &self.0[..] else { return false };
+        let [Part::Field(name, filters)] = &self.0[..] else {
+            return false;
+        };
         filters.last().map_or_else(
             || is_numeric(name),
             |last| matches!(last, Filter::Negate | Filter::Abs | Filter::Shift(_)),
@@ -139,11 +162,16 @@ impl Template {
             match part {
                 Part::Text(text) => out.push_str(text),
                 Part::Field(name, filters) => {
-                    let value =
-                        values.get(name).ok_or_else(|| format!("{name}: is not part of this record"))?;
-                    let filtered =
-                        filters.iter().try_fold(value.clone(), |value, filter| filter.apply(&value, tables));
-                    append(&filtered.map_err(|cause| format!("{name}: {cause}"))?, &mut out);
+                    let value = values
+                        .get(name)
+                        .ok_or_else(|| format!("{name}: is not part of this record"))?;
+                    let filtered = filters
+                        .iter()
+                        .try_fold(value.clone(), |value, filter| filter.apply(&value, tables));
+                    append(
+                        &filtered.map_err(|cause| format!("{name}: {cause}"))?,
+                        &mut out,
+                    );
                 }
             }
         }
@@ -158,9 +186,17 @@ mod tests {
     #[test]
     fn renders_filters_and_names_the_failing_field() {
         let pairs = |pairs: &[(&str, &str)]| {
-            pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect::<Values>()
+            pairs
+                .iter()
+                .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+                .collect::<Values>()
         };
-        let values = pairs(&[("A", "-12.30"), ("D", "20260229"), ("E", "20240229"), ("N", "7")]);
+        let values = pairs(&[
+            ("A", "-12.30"),
+            ("D", "20260229"),
+            ("E", "20240229"),
+            ("N", "7"),
+        ]);
         let tables = Tables::from([
             ("t".to_owned(), pairs(&[("7", "seven")])),
             ("u".to_owned(), pairs(&[(ANY_KEY, "other")])),
@@ -169,15 +205,25 @@ mod tests {
             ("x${A|negate}y${A|sign}", Ok("x12.3y-")),
             ("${N|pad:5|pad:3} ${E|pad:3}", Ok("007 20240229")),
             ("${A | abs | shift:2}", Ok("1230")),
-            ("${N|pad:4} ${N|lookup:t} ${N|lookup:u} ${E|date:%Y%m%d}", Ok("0007 seven other 2024-02-29")),
-            ("${D|date:%Y%m%d}", Err("D: is not a date of the form %Y%m%d")),
+            (
+                "${N|pad:4} ${N|lookup:t} ${N|lookup:u} ${E|date:%Y%m%d}",
+                Ok("0007 seven other 2024-02-29"),
+            ),
+            (
+                "${D|date:%Y%m%d}",
+                Err("D: is not a date of the form %Y%m%d"),
+            ),
             ("${A|lookup:t}", Err("A: has no entry in the lookup t")),
             ("${A|shift:200}", Err("A: is too large")),
             ("${B}", Err("B: is not part of this record")),
             ("${A", Err("a `${` lacks its `}`")),
         ] {
             let actual = Template::parse(template).and_then(|it| it.render(&values, &tables));
-            assert_eq!(actual.as_deref().map_err(String::as_str), expected, "{template}");
+            assert_eq!(
+                actual.as_deref().map_err(String::as_str),
+                expected,
+                "{template}"
+            );
         }
     }
 }

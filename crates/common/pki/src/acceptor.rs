@@ -33,16 +33,31 @@ pub struct Peer {
 impl Peer {
     /// Parses the leaf certificate of a chain.
     pub(crate) fn from_chain(chain: Option<&[CertificateDer<'_>]>) -> io::Result<Self> {
-        let missing = || io::Error::new(io::ErrorKind::PermissionDenied, "the peer presented no certificate");
+        let missing = || {
+            io::Error::new(
+                io::ErrorKind::PermissionDenied,
+                "the peer presented no certificate",
+            )
+        };
         let certificate = chain.and_then(|chain| chain.first()).ok_or_else(missing)?;
-        let CertificateInfo { name, not_before, not_after, .. } =
-            CertificateInfo::parse(certificate).map_err(io::Error::other)?;
-        Ok(Self { name, not_after, renew_at: renew_at(not_before, not_after) })
+        let CertificateInfo {
+            name,
+            not_before,
+            not_after,
+            ..
+        } = CertificateInfo::parse(certificate).map_err(io::Error::other)?;
+        Ok(Self {
+            name,
+            not_after,
+            renew_at: renew_at(not_before, not_after),
+        })
     }
 
     /// Time until the certificate expires.
     pub fn remaining(&self) -> Duration {
-        self.not_after.duration_since(SystemTime::now()).unwrap_or_default()
+        self.not_after
+            .duration_since(SystemTime::now())
+            .unwrap_or_default()
     }
 }
 
@@ -59,7 +74,9 @@ impl std::fmt::Debug for Acceptor {
 impl Acceptor {
     /// Presents `identity` and requires a client certificate that matches `allowed`.
     pub fn new(identity: &Identity, allowed: AllowedPeers) -> Result<Self, Error> {
-        Ok(Self(TlsAcceptor::from(Arc::new(crate::tls::server(identity, allowed)?))))
+        Ok(Self(TlsAcceptor::from(Arc::new(crate::tls::server(
+            identity, allowed,
+        )?))))
     }
 
     /// Performs the handshake, with a timeout of five seconds.

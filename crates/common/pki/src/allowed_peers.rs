@@ -20,12 +20,20 @@ impl AllowedPeers {
             .iter()
             .copied()
             .filter(|role| !matches!(role, Role::Joiner | Role::ReadOnly | Role::Dba));
-        Self { roles: all.collect(), dc: None, or: None }
+        Self {
+            roles: all.collect(),
+            dc: None,
+            or: None,
+        }
     }
 
     /// The given roles, in any data center.
     pub fn roles(roles: &[Role]) -> Self {
-        Self { roles: roles.to_vec(), dc: None, or: None }
+        Self {
+            roles: roles.to_vec(),
+            dc: None,
+            or: None,
+        }
     }
 
     /// Rejects peers from other data centers. Peers without a data center are unaffected.
@@ -38,13 +46,18 @@ impl AllowedPeers {
     /// Also accepts `others`.
     #[must_use]
     pub fn or(self, others: Self) -> Self {
-        Self { or: Some(Box::new(others)), ..self }
+        Self {
+            or: Some(Box::new(others)),
+            ..self
+        }
     }
 
     /// The reason for rejecting `peer`; `None` if it is allowed.
     pub(crate) fn rejection(&self, own: &SpiffeId, peer: &SpiffeId) -> Option<String> {
         let reason = self.mismatch(own, peer)?;
-        self.or.as_ref().map_or(Some(reason), |or| or.rejection(own, peer))
+        self.or
+            .as_ref()
+            .map_or(Some(reason), |or| or.rejection(own, peer))
     }
 
     fn mismatch(&self, own: &SpiffeId, peer: &SpiffeId) -> Option<String> {
@@ -55,7 +68,10 @@ impl AllowedPeers {
             return Some(format!("the role of {peer} is not allowed"));
         }
         let elsewhere = |dc: &DcId| peer.dc().is_some_and(|of_peer| of_peer != dc);
-        self.dc.as_ref().filter(|dc| elsewhere(dc)).map(|dc| format!("{peer} is not in data center {dc}"))
+        self.dc
+            .as_ref()
+            .filter(|dc| elsewhere(dc))
+            .map(|dc| format!("{peer} is not in data center {dc}"))
     }
 }
 
@@ -67,7 +83,8 @@ mod tests {
     fn checks_platform_role_and_data_center() {
         let name = |text: &str| text.parse::<SpiffeId>().unwrap();
         let own = name("spiffe://p/dc/a/gateway");
-        let local = AllowedPeers::roles(&[Role::Gateway, Role::Operator]).within(&DcId::new("a").unwrap());
+        let local =
+            AllowedPeers::roles(&[Role::Gateway, Role::Operator]).within(&DcId::new("a").unwrap());
         let rejects = |peer| local.rejection(&own, &name(peer));
         assert_eq!(rejects("spiffe://p/dc/a/gateway"), None);
         assert_eq!(rejects("spiffe://p/operator/zhang"), None);
@@ -79,9 +96,15 @@ mod tests {
     #[test]
     fn join_token_must_be_allowed_explicitly() {
         let name = |text: &str| text.parse::<SpiffeId>().unwrap();
-        let (own, joiner) = (name("spiffe://p/control"), name("spiffe://p/dc/a/joiner/t-1"));
+        let (own, joiner) = (
+            name("spiffe://p/control"),
+            name("spiffe://p/dc/a/joiner/t-1"),
+        );
         assert!(AllowedPeers::any().rejection(&own, &joiner).is_some());
-        assert_eq!(AllowedPeers::any().rejection(&own, &name("spiffe://p/dc/a/postgres")), None);
+        assert_eq!(
+            AllowedPeers::any().rejection(&own, &name("spiffe://p/dc/a/postgres")),
+            None
+        );
         let control = AllowedPeers::any().or(AllowedPeers::roles(&[Role::Joiner]));
         assert_eq!(control.rejection(&own, &joiner), None);
     }

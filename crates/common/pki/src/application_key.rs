@@ -17,7 +17,10 @@ pub struct ApplicationKey(pub Secret);
 
 impl ApplicationKey {
     fn derive(&self, label: &str) -> hmac::Tag {
-        hmac::sign(&hmac::Key::new(HMAC_SHA256, self.0.0.as_bytes()), label.as_bytes())
+        hmac::sign(
+            &hmac::Key::new(HMAC_SHA256, self.0.0.as_bytes()),
+            label.as_bytes(),
+        )
     }
 
     /// The password with which the program authenticates to its sidecar and its cache.
@@ -38,25 +41,40 @@ impl ApplicationKey {
 
     fn cipher(&self) -> LessSafeKey {
         LessSafeKey::new(
-            UnboundKey::new(&AES_256_GCM, self.derive("secrets").as_ref()).expect("a digest has 256 bits"),
+            UnboundKey::new(&AES_256_GCM, self.derive("secrets").as_ref())
+                .expect("a digest has 256 bits"),
         )
     }
 
     /// Encrypts a secret with AES-256-GCM and a random nonce. The result is bound to `name`.
     pub fn encrypt(&self, name: &str, value: &str) -> Result<String, Error> {
         let failed = |_| Error::Invalid("cannot encrypt a secret".to_owned());
-        let nonce: [u8; NONCE_LEN] = ring::rand::generate(&SystemRandom::new()).map_err(failed)?.expose();
-        let (once, mut data) = (Nonce::assume_unique_for_key(nonce), value.as_bytes().to_vec());
-        self.cipher().seal_in_place_append_tag(once, Aad::from(name), &mut data).map_err(failed)?;
-        Ok(format!("{ENCRYPTED_PREFIX}{}", BASE64.encode(&[&nonce[..], &data].concat())))
+        let nonce: [u8; NONCE_LEN] = ring::rand::generate(&SystemRandom::new())
+            .map_err(failed)?
+            .expose();
+        let (once, mut data) = (
+            Nonce::assume_unique_for_key(nonce),
+            value.as_bytes().to_vec(),
+        );
+        self.cipher()
+            .seal_in_place_append_tag(once, Aad::from(name), &mut data)
+            .map_err(failed)?;
+        Ok(format!(
+            "{ENCRYPTED_PREFIX}{}",
+            BASE64.encode(&[&nonce[..], &data].concat())
+        ))
     }
 
     /// Reverses [`Self::encrypt`]; `None` for a value of another application or name, or an altered one.
     pub fn decrypt(&self, name: &str, value: &str) -> Option<String> {
-        let mut data = BASE64.decode(value.strip_prefix(ENCRYPTED_PREFIX)?.as_bytes()).ok()?;
+        let mut data = BASE64
+            .decode(value.strip_prefix(ENCRYPTED_PREFIX)?.as_bytes())
+            .ok()?;
         let (nonce, data) = data.split_first_chunk_mut()?;
-        let plain =
-            self.cipher().open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(name), data).ok()?;
+        let plain = self
+            .cipher()
+            .open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(name), data)
+            .ok()?;
         String::from_utf8(plain.to_vec()).ok()
     }
 
@@ -79,8 +97,20 @@ mod tests {
         let encrypted = own.encrypt("pin", "1234").unwrap();
         assert_ne!(encrypted, own.encrypt("pin", "1234").unwrap());
         assert_eq!(own.decrypt("pin", &encrypted).unwrap(), "1234");
-        assert_eq!([other.decrypt("pin", &encrypted), own.decrypt("other", &encrypted)], [None, None]);
-        assert_eq!([own.decrypt("pin", "1234"), own.decrypt("pin", ENCRYPTED_PREFIX)], [None, None]);
+        assert_eq!(
+            [
+                other.decrypt("pin", &encrypted),
+                own.decrypt("other", &encrypted)
+            ],
+            [None, None]
+        );
+        assert_eq!(
+            [
+                own.decrypt("pin", "1234"),
+                own.decrypt("pin", ENCRYPTED_PREFIX)
+            ],
+            [None, None]
+        );
         assert!(own.is_token(&own.token()) && !own.is_token(&other.token()));
     }
 }

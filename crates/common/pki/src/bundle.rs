@@ -47,21 +47,31 @@ pub(crate) struct CertificateInfo {
 impl CertificateInfo {
     pub(crate) fn parse(certificate: &CertificateDer<'_>) -> Result<Self, Error> {
         let unreadable = || Error::Invalid("the certificate cannot be read".to_owned());
-        let (_, parsed) = x509_parser::parse_x509_certificate(certificate).map_err(|_| unreadable())?;
-        let alternatives = parsed.subject_alternative_name().map_err(|_| unreadable())?;
-        let mut uris = alternatives.iter().flat_map(|names| &names.value.general_names);
+        let (_, parsed) =
+            x509_parser::parse_x509_certificate(certificate).map_err(|_| unreadable())?;
+        let alternatives = parsed
+            .subject_alternative_name()
+            .map_err(|_| unreadable())?;
+        let mut uris = alternatives
+            .iter()
+            .flat_map(|names| &names.value.general_names);
         let mut uris = uris.by_ref().filter_map(|name| match name {
             GeneralName::URI(uri) => Some(*uri),
             _ => None,
         });
         // An X.509-SVID has exactly one URI SAN; several would be ambiguous.
         let (Some(uri), None) = (uris.next(), uris.next()) else {
-            return Err(Error::Invalid("the certificate must have exactly one URI SAN".to_owned()));
+            return Err(Error::Invalid(
+                "the certificate must have exactly one URI SAN".to_owned(),
+            ));
         };
         let at = |time: x509_parser::time::ASN1Time| {
-            SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(time.timestamp()).unwrap_or_default())
+            SystemTime::UNIX_EPOCH
+                + Duration::from_secs(u64::try_from(time.timestamp()).unwrap_or_default())
         };
-        let names = alternatives.iter().flat_map(|names| &names.value.general_names);
+        let names = alternatives
+            .iter()
+            .flat_map(|names| &names.value.general_names);
         let dns_names = names.filter_map(|name| match name {
             GeneralName::DNSName(name) => Some((*name).to_owned()),
             _ => None,
@@ -79,13 +89,21 @@ impl CertificateInfo {
 impl Bundle {
     /// Assembles a bundle from PEM blocks.
     pub(crate) fn new(certificate: String, ca_certificate: String, key: String) -> Self {
-        Self { certificate, ca_certificate, key, revocation_list: String::new() }
+        Self {
+            certificate,
+            ca_certificate,
+            key,
+            revocation_list: String::new(),
+        }
     }
 
     /// Replaces the PEM revocation list.
     #[must_use]
     pub fn with_revocation_list(self, revocation_list: String) -> Self {
-        Self { revocation_list, ..self }
+        Self {
+            revocation_list,
+            ..self
+        }
     }
 
     /// The PEM revocation list against which the holder checks its clients.
@@ -106,7 +124,10 @@ impl Bundle {
 
     /// Certificate, CA certificate, key and revocation list, concatenated.
     pub fn to_pem(&self) -> String {
-        format!("{}{}{}{}", self.certificate, self.ca_certificate, self.key, self.revocation_list)
+        format!(
+            "{}{}{}{}",
+            self.certificate, self.ca_certificate, self.key, self.revocation_list
+        )
     }
 
     /// Certificate and key, for programs that read the CA certificate from a separate file.
@@ -121,8 +142,14 @@ impl Bundle {
 
     /// The three base64 bodies, joined by dots.
     pub(crate) fn to_line(&self) -> String {
-        let body = |pem: &str| pem.lines().filter(|line| !line.starts_with('-')).collect::<String>();
-        [&self.certificate, &self.ca_certificate, &self.key].map(|pem| body(pem)).join(".")
+        let body = |pem: &str| {
+            pem.lines()
+                .filter(|line| !line.starts_with('-'))
+                .collect::<String>()
+        };
+        [&self.certificate, &self.ca_certificate, &self.key]
+            .map(|pem| body(pem))
+            .join(".")
     }
 
     /// Parses the output of [`Self::to_line`].
@@ -139,7 +166,9 @@ impl Bundle {
         };
         let parts: Vec<&str> = line.split('.').collect();
         let [certificate, ca_certificate, key] = parts[..] else {
-            return Err(Error::Invalid("expected three dot-separated parts".to_owned()));
+            return Err(Error::Invalid(
+                "expected three dot-separated parts".to_owned(),
+            ));
         };
         let bundle = Self::new(
             pem("CERTIFICATE", certificate),
@@ -154,9 +183,13 @@ impl Bundle {
     pub fn from_pem(text: &str) -> Result<Self, Error> {
         let mut rest = text;
         let mut block = |what: &str| {
-            let (begin, end) = (format!("-----BEGIN {what}-----"), format!("-----END {what}-----"));
+            let (begin, end) = (
+                format!("-----BEGIN {what}-----"),
+                format!("-----END {what}-----"),
+            );
             let start = rest.find(&begin);
-            let stop = start.and_then(|start| rest[start..].find(&end).map(|at| start + at + end.len()));
+            let stop =
+                start.and_then(|start| rest[start..].find(&end).map(|at| start + at + end.len()));
             let (Some(start), Some(stop)) = (start, stop) else {
                 return Err(Error::Invalid(format!("missing PEM block {what}")));
             };
@@ -174,8 +207,15 @@ impl Bundle {
 
     /// Reads a file.
     pub fn read(path: &Path) -> Result<Self, Error> {
-        let file = |source| Error::File { operation: "read", path: path.to_owned(), source };
-        let unusable = |reason: String| Error::Unusable { path: path.to_owned(), reason };
+        let file = |source| Error::File {
+            operation: "read",
+            path: path.to_owned(),
+            source,
+        };
+        let unusable = |reason: String| Error::Unusable {
+            path: path.to_owned(),
+            reason,
+        };
         if fs::metadata(path).map_err(file)?.len() > BYTES_MAX {
             return Err(unusable("the file is larger than 1 MiB".to_owned()));
         }
@@ -217,7 +257,11 @@ impl Bundle {
         let key = PrivateKeyDer::from_pem_slice(self.key.as_bytes())
             .map_err(|error| Error::Invalid(format!("the key cannot be read: {error}")))?;
         let chain = vec![certificate(&self.certificate)?];
-        Ok(rustls::sign::CertifiedKey::from_der(chain, key, &crate::crypto::provider())?)
+        Ok(rustls::sign::CertifiedKey::from_der(
+            chain,
+            key,
+            &crate::crypto::provider(),
+        )?)
     }
 }
 
@@ -228,7 +272,8 @@ fn certificate(pem: &str) -> Result<CertificateDer<'static>, Error> {
 
 /// Replaces a file atomically and durably, with mode 0600.
 pub(crate) fn write_secret(path: &Path, text: &str) -> Result<(), Error> {
-    files::write_durably(path, text.as_bytes(), files::MODE_SECRET).map_err(Error::file("write", path))
+    files::write_durably(path, text.as_bytes(), files::MODE_SECRET)
+        .map_err(Error::file("write", path))
 }
 
 /// A new private key and its certificate signing request (CSR). The key never leaves the host.
@@ -247,8 +292,13 @@ impl SigningRequest {
     /// Generates a key and a CSR.
     pub fn new() -> Result<Self, Error> {
         let key = KeyPair::generate()?;
-        let request = CertificateParams::default().serialize_request(&key)?.pem()?;
-        Ok(Self { request, key: key.serialize_pem() })
+        let request = CertificateParams::default()
+            .serialize_request(&key)?
+            .pem()?;
+        Ok(Self {
+            request,
+            key: key.serialize_pem(),
+        })
     }
 
     /// The CSR in PEM. The CA ignores its subject and derives the name from the authenticated caller.

@@ -9,8 +9,9 @@ use std::{fmt, fs};
 use dujiang_api::{HostId, PlatformId};
 use dujiang_service::files;
 use rcgen::{
-    BasicConstraints, Certificate, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
-    DnType, DnValue, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType,
+    BasicConstraints, Certificate, CertificateParams, CertificateSigningRequestParams,
+    DistinguishedName, DnType, DnValue, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, PublicKeyData, SanType,
 };
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
@@ -41,7 +42,9 @@ pub struct IssuancePolicy {
 
 impl Default for IssuancePolicy {
     fn default() -> Self {
-        Self { lifetime_s: LIFETIME.as_secs() }
+        Self {
+            lifetime_s: LIFETIME.as_secs(),
+        }
     }
 }
 
@@ -63,19 +66,29 @@ impl CaDirectory {
     /// Generates missing keys and stores the policy.
     pub fn prepare(&self, platform: &PlatformId, policy: IssuancePolicy) -> Result<(), Error> {
         files::create_private_dir(&self.0).map_err(Error::file("create", &self.0))?;
-        for (path, purpose) in [(self.platform_file(), "platform"), (self.store_file(), "store")] {
+        for (path, purpose) in [
+            (self.platform_file(), "platform"),
+            (self.store_file(), "store"),
+        ] {
             if !path.exists() {
                 let generated = CertificateAuthority::generate(platform, purpose, policy)?;
-                write_secret(&path, &format!("{}{}", generated.certificate, generated.key))?;
+                write_secret(
+                    &path,
+                    &format!("{}{}", generated.certificate, generated.key),
+                )?;
             }
         }
-        for path in [self.token_key_file(), self.release_key_file()].iter().filter(|path| !path.exists()) {
+        for path in [self.token_key_file(), self.release_key_file()]
+            .iter()
+            .filter(|path| !path.exists())
+        {
             write_secret(path, &KeyPair::generate()?.serialize_pem())?;
         }
         if !self.engine_file().exists() {
             write_secret(&self.engine_file(), &EngineIdentity::generate()?.pem)?;
         }
-        let text = serde_json::to_string(&policy).map_err(|error| Error::Invalid(error.to_string()))?;
+        let text =
+            serde_json::to_string(&policy).map_err(|error| Error::Invalid(error.to_string()))?;
         write_secret(&self.policy_file(), &text)
     }
 
@@ -97,13 +110,17 @@ impl CaDirectory {
     /// The client certificate for infrastructure engines.
     pub fn engine_identity(&self) -> Result<EngineIdentity, Error> {
         let path = self.engine_file();
-        Ok(EngineIdentity { pem: fs::read_to_string(&path).map_err(Error::file("read", &path))? })
+        Ok(EngineIdentity {
+            pem: fs::read_to_string(&path).map_err(Error::file("read", &path))?,
+        })
     }
 
     /// The key that signs releases.
     pub fn release_key(&self) -> Result<ReleaseKey, Error> {
         let path = self.release_key_file();
-        Ok(ReleaseKey(KeyPair::from_pem(&fs::read_to_string(&path).map_err(Error::file("read", &path))?)?))
+        Ok(ReleaseKey(KeyPair::from_pem(
+            &fs::read_to_string(&path).map_err(Error::file("read", &path))?,
+        )?))
     }
 
     fn release_key_file(&self) -> PathBuf {
@@ -132,11 +149,16 @@ impl CaDirectory {
 
     fn open(&self, path: PathBuf) -> Result<CertificateAuthority, Error> {
         let read = |path: &Path| fs::read_to_string(path).map_err(Error::file("read", path));
-        let policy = serde_json::from_str(&read(&self.policy_file())?)
-            .map_err(|error| Error::Unusable { path: self.policy_file(), reason: error.to_string() })?;
+        let policy =
+            serde_json::from_str(&read(&self.policy_file())?).map_err(|error| Error::Unusable {
+                path: self.policy_file(),
+                reason: error.to_string(),
+            })?;
         let text = read(&path)?;
-        CertificateAuthority::from_pem(&text, policy)
-            .map_err(|error| Error::Unusable { path, reason: error.to_string() })
+        CertificateAuthority::from_pem(&text, policy).map_err(|error| Error::Unusable {
+            path,
+            reason: error.to_string(),
+        })
     }
 }
 
@@ -151,17 +173,25 @@ pub struct CertificateAuthority {
 
 impl fmt::Debug for CertificateAuthority {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("CertificateAuthority").field("platform", &self.platform).finish_non_exhaustive()
+        f.debug_struct("CertificateAuthority")
+            .field("platform", &self.platform)
+            .finish_non_exhaustive()
     }
 }
 
 impl CertificateAuthority {
     /// Generates a self-signed CA with `purpose` as its common name.
-    pub fn generate(platform: &PlatformId, purpose: &str, policy: IssuancePolicy) -> Result<Self, Error> {
+    pub fn generate(
+        platform: &PlatformId,
+        purpose: &str,
+        policy: IssuancePolicy,
+    ) -> Result<Self, Error> {
         let key = KeyPair::generate()?;
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
-        params.distinguished_name.push(DnType::OrganizationName, platform.as_str());
+        params
+            .distinguished_name
+            .push(DnType::OrganizationName, platform.as_str());
         params.distinguished_name.push(DnType::CommonName, purpose);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -180,7 +210,13 @@ impl CertificateAuthority {
             .map_err(|error| Error::Invalid(format!("the certificate cannot be read: {error}")))?;
         let issuer = Issuer::from_ca_cert_der(&der, KeyPair::from_pem(key)?)?;
         let platform = platform_of(&der)?;
-        Ok(Self { platform, certificate: certificate.to_owned(), key: key.to_owned(), issuer, policy })
+        Ok(Self {
+            platform,
+            certificate: certificate.to_owned(),
+            key: key.to_owned(),
+            issuer,
+            policy,
+        })
     }
 
     /// The platform that this CA belongs to.
@@ -207,7 +243,11 @@ impl CertificateAuthority {
     ) -> Result<Bundle, Error> {
         let key = KeyPair::generate()?;
         let certificate = self.certify(&key, name, addresses, &[], lifetime)?;
-        let bundle = Bundle::new(certificate.pem(), self.certificate.clone(), key.serialize_pem());
+        let bundle = Bundle::new(
+            certificate.pem(),
+            self.certificate.clone(),
+            key.serialize_pem(),
+        );
         Ok(bundle.with_revocation_list(self.revocation_list(name, &[])?))
     }
 
@@ -217,12 +257,24 @@ impl CertificateAuthority {
             return Ok(String::new());
         }
         // An expired list would reject every client.
-        Ok(revocation::list_of(removed, validity(CA_LIFETIME)).signed_by(&self.issuer)?.pem()?)
+        Ok(revocation::list_of(removed, validity(CA_LIFETIME))
+            .signed_by(&self.issuer)?
+            .pem()?)
     }
 
     /// Signs a PEM certificate signing request. Only its public key is used, after its signature is verified.
-    pub fn sign(&self, request: &str, name: &SpiffeId, addresses: &[IpAddr]) -> Result<String, Error> {
-        self.sign_for(request, name, addresses, Duration::from_secs(self.policy.lifetime_s))
+    pub fn sign(
+        &self,
+        request: &str,
+        name: &SpiffeId,
+        addresses: &[IpAddr],
+    ) -> Result<String, Error> {
+        self.sign_for(
+            request,
+            name,
+            addresses,
+            Duration::from_secs(self.policy.lifetime_s),
+        )
     }
 
     /// Like [`Self::sign`], with a custom lifetime.
@@ -234,7 +286,9 @@ impl CertificateAuthority {
         lifetime: Duration,
     ) -> Result<String, Error> {
         let request = CertificateSigningRequestParams::from_pem(request)?;
-        Ok(self.certify(&request.public_key, name, addresses, &[], lifetime)?.pem())
+        Ok(self
+            .certify(&request.public_key, name, addresses, &[], lifetime)?
+            .pem())
     }
 
     /// Like [`Self::sign`], for a server that clients also reach by DNS names.
@@ -247,7 +301,9 @@ impl CertificateAuthority {
     ) -> Result<String, Error> {
         let request = CertificateSigningRequestParams::from_pem(request)?;
         let lifetime = Duration::from_secs(self.policy.lifetime_s);
-        Ok(self.certify(&request.public_key, name, addresses, dns_names, lifetime)?.pem())
+        Ok(self
+            .certify(&request.public_key, name, addresses, dns_names, lifetime)?
+            .pem())
     }
 
     fn certify(
@@ -260,18 +316,29 @@ impl CertificateAuthority {
     ) -> Result<Certificate, Error> {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
-        params.distinguished_name.push(DnType::CommonName, DnValue::Utf8String(name.common_name()));
+        params
+            .distinguished_name
+            .push(DnType::CommonName, DnValue::Utf8String(name.common_name()));
         let uri = name.to_string().as_str().try_into()?;
         params.subject_alt_names = vec![SanType::URI(uri)];
-        params.subject_alt_names.extend(addresses.iter().copied().map(SanType::IpAddress));
-        let own_name = name.subject().filter(|_| name.role() == Role::Application).map(application_dns_name);
+        params
+            .subject_alt_names
+            .extend(addresses.iter().copied().map(SanType::IpAddress));
+        let own_name = name
+            .subject()
+            .filter(|_| name.role() == Role::Application)
+            .map(application_dns_name);
         for dns_name in dns_names.iter().chain(&own_name) {
-            params.subject_alt_names.push(SanType::DnsName(dns_name.as_str().try_into()?));
+            params
+                .subject_alt_names
+                .push(SanType::DnsName(dns_name.as_str().try_into()?));
         }
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         // Most processes are both servers and clients.
-        params.extended_key_usages =
-            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        params.extended_key_usages = vec![
+            ExtendedKeyUsagePurpose::ServerAuth,
+            ExtendedKeyUsagePurpose::ClientAuth,
+        ];
         params.serial_number = name
             .host()
             .filter(|_| matches!(name.role(), Role::Postgres | Role::Application))
@@ -284,15 +351,24 @@ impl CertificateAuthority {
 
 fn validity(lifetime: Duration) -> (OffsetDateTime, OffsetDateTime) {
     let now = SystemTime::now();
-    (OffsetDateTime::from(now - BACKDATED), OffsetDateTime::from(now + lifetime))
+    (
+        OffsetDateTime::from(now - BACKDATED),
+        OffsetDateTime::from(now + lifetime),
+    )
 }
 
 /// Reads the platform name from the subject's organization.
 fn platform_of(certificate: &CertificateDer<'_>) -> Result<PlatformId, Error> {
     let unreadable = || Error::Invalid("the CA certificate does not name a platform".to_owned());
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).map_err(|_| unreadable())?;
-    let organization = parsed.subject().iter_organization().next().and_then(|name| name.as_str().ok());
-    organization.and_then(|name| PlatformId::new(name).ok()).ok_or_else(unreadable)
+    let organization = parsed
+        .subject()
+        .iter_organization()
+        .next()
+        .and_then(|name| name.as_str().ok());
+    organization
+        .and_then(|name| PlatformId::new(name).ok())
+        .ok_or_else(unreadable)
 }
 
 /// The midpoint of a certificate's lifetime, ignoring the backdating.

@@ -31,11 +31,17 @@ impl std::fmt::Debug for Connector {
 impl Connector {
     /// Presents `identity` and requires a server certificate that matches `allowed`.
     pub fn new(identity: &Identity, allowed: AllowedPeers) -> Result<Self, Error> {
-        Ok(Self(TlsConnector::from(Arc::new(crate::tls::client(identity, allowed)?))))
+        Ok(Self(TlsConnector::from(Arc::new(crate::tls::client(
+            identity, allowed,
+        )?))))
     }
 
     /// Like [`Self::new`], with an ALPN protocol.
-    pub fn with_protocol(identity: &Identity, allowed: AllowedPeers, protocol: &[u8]) -> Result<Self, Error> {
+    pub fn with_protocol(
+        identity: &Identity,
+        allowed: AllowedPeers,
+        protocol: &[u8],
+    ) -> Result<Self, Error> {
         let mut config: ClientConfig = crate::tls::client(identity, allowed)?;
         config.alpn_protocols = vec![protocol.to_vec()];
         Ok(Self(TlsConnector::from(Arc::new(config))))
@@ -44,12 +50,16 @@ impl Connector {
     /// A connector for the databases of a data center.
     pub fn to_database(identity: &Identity, dc: &DcId) -> Result<Self, Error> {
         let allowed = AllowedPeers::roles(&[Role::Postgres]).within(dc);
-        Ok(Self(TlsConnector::from(Arc::new(crate::tls::database_client(identity, allowed)?))))
+        Ok(Self(TlsConnector::from(Arc::new(
+            crate::tls::database_client(identity, allowed)?,
+        ))))
     }
 
     /// For a client without a certificate, to a server certified by one of these CAs (PEM).
     pub fn anonymous(ca_certificates: &str) -> Result<Self, Error> {
-        Ok(Self(TlsConnector::from(Arc::new(anonymous_config(ca_certificates)?))))
+        Ok(Self(TlsConnector::from(Arc::new(anonymous_config(
+            ca_certificates,
+        )?))))
     }
 
     /// Performs the handshake and verifies the certificate for `address`. The caller sets the timeout.
@@ -57,7 +67,9 @@ impl Connector {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        self.0.connect(ServerName::IpAddress(address.into()), stream).await
+        self.0
+            .connect(ServerName::IpAddress(address.into()), stream)
+            .await
     }
 
     /// Performs a handshake only to read the server's certificate. The caller sets the timeout.
@@ -77,20 +89,27 @@ pub fn plain_http_client() -> reqwest::ClientBuilder {
         .expect("the provider has the suites of TLS 1.3")
         .with_root_certificates(RootCertStore::empty())
         .with_no_client_auth();
-    reqwest::Client::builder().no_proxy().tls_backend_preconfigured(config)
+    reqwest::Client::builder()
+        .no_proxy()
+        .tls_backend_preconfigured(config)
 }
 
 /// An HTTPS client without a client certificate that trusts the given CAs (PEM).
 pub fn anonymous_http_client(ca_certificates: &str) -> Result<reqwest::ClientBuilder, Error> {
     let config = anonymous_config(ca_certificates)?;
-    Ok(reqwest::Client::builder().no_proxy().https_only(true).tls_backend_preconfigured(config))
+    Ok(reqwest::Client::builder()
+        .no_proxy()
+        .https_only(true)
+        .tls_backend_preconfigured(config))
 }
 
 fn anonymous_config(ca_certificates: &str) -> Result<ClientConfig, Error> {
-    Ok(ClientConfig::builder_with_provider(crate::crypto::provider())
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots(ca_certificates)?)
-        .with_no_client_auth())
+    Ok(
+        ClientConfig::builder_with_provider(crate::crypto::provider())
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots(ca_certificates)?)
+            .with_no_client_auth(),
+    )
 }
 
 /// Parses all certificates in a PEM text; there are several during a CA rotation.
@@ -107,17 +126,28 @@ fn roots(ca_certificates: &str) -> Result<RootCertStore, Error> {
 
 /// An HTTP client for servers outside the platform. It presents `identity` to servers signed by `ca` (PEM);
 /// without a CA it supports only plain HTTP.
-pub fn external_http_client(identity: &Identity, ca: Option<&str>) -> Result<reqwest::ClientBuilder, Error> {
+pub fn external_http_client(
+    identity: &Identity,
+    ca: Option<&str>,
+) -> Result<reqwest::ClientBuilder, Error> {
     let roots = ca.map_or_else(|| Ok(RootCertStore::empty()), roots)?;
     let config = ClientConfig::builder_with_provider(crate::crypto::provider())
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
         .with_client_cert_resolver(identity.client_resolver());
-    Ok(reqwest::Client::builder().no_proxy().tls_backend_preconfigured(config))
+    Ok(reqwest::Client::builder()
+        .no_proxy()
+        .tls_backend_preconfigured(config))
 }
 
 /// An HTTPS-only client with mutual TLS.
-pub fn http_client(identity: &Identity, allowed: AllowedPeers) -> Result<reqwest::ClientBuilder, Error> {
+pub fn http_client(
+    identity: &Identity,
+    allowed: AllowedPeers,
+) -> Result<reqwest::ClientBuilder, Error> {
     let config = crate::tls::client(identity, allowed)?;
-    Ok(reqwest::Client::builder().no_proxy().https_only(true).tls_backend_preconfigured(config))
+    Ok(reqwest::Client::builder()
+        .no_proxy()
+        .https_only(true)
+        .tls_backend_preconfigured(config))
 }

@@ -32,29 +32,45 @@ impl EngineIdentity {
     /// Generates a key and a self-signed certificate.
     pub fn generate() -> Result<Self, Error> {
         let (key, mut params) = (KeyPair::generate()?, CertificateParams::default());
-        params.distinguished_name.push(DnType::CommonName, "dujiang");
+        params
+            .distinguished_name
+            .push(DnType::CommonName, "dujiang");
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        Ok(Self { pem: format!("{}{}", params.self_signed(&key)?.pem(), key.serialize_pem()) })
+        Ok(Self {
+            pem: format!("{}{}", params.self_signed(&key)?.pem(), key.serialize_pem()),
+        })
     }
 
     /// The certificate in PEM, without the key.
     pub fn certificate(&self) -> &str {
-        self.pem.split_once(KEY_MARKER).map_or("", |(certificate, _)| certificate)
+        self.pem
+            .split_once(KEY_MARKER)
+            .map_or("", |(certificate, _)| certificate)
     }
 
     /// An HTTPS client for the server whose certificate has this SHA-256 fingerprint, in lowercase hexadecimal.
     pub fn http_client(&self, fingerprint: &str) -> Result<reqwest::ClientBuilder, Error> {
-        let invalid = |error| Error::Invalid(format!("the engine client certificate is unreadable: {error}"));
+        let invalid = |error| {
+            Error::Invalid(format!(
+                "the engine client certificate is unreadable: {error}"
+            ))
+        };
         let certificate = CertificateDer::from_pem_slice(self.pem.as_bytes()).map_err(invalid)?;
         let key = PrivateKeyDer::from_pem_slice(self.pem.as_bytes()).map_err(invalid)?;
         let algorithms = provider().signature_verification_algorithms;
-        let verifier = PinnedVerifier { fingerprint: fingerprint.to_owned(), algorithms };
+        let verifier = PinnedVerifier {
+            fingerprint: fingerprint.to_owned(),
+            algorithms,
+        };
         let config = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(VERSIONS)?
             .dangerous() // the pin replaces chain and name validation
             .with_custom_certificate_verifier(Arc::new(verifier))
             .with_client_auth_cert(vec![certificate], key)?;
-        Ok(reqwest::Client::builder().no_proxy().https_only(true).tls_backend_preconfigured(config))
+        Ok(reqwest::Client::builder()
+            .no_proxy()
+            .https_only(true)
+            .tls_backend_preconfigured(config))
     }
 }
 
@@ -77,7 +93,9 @@ impl ServerCertVerifier for PinnedVerifier {
         if actual == self.fingerprint {
             return Ok(ServerCertVerified::assertion());
         }
-        Err(rustls::Error::General(format!("the server's certificate has the fingerprint {actual}")))
+        Err(rustls::Error::General(format!(
+            "the server's certificate has the fingerprint {actual}"
+        )))
     }
 
     fn verify_tls12_signature(

@@ -41,6 +41,10 @@ pub enum Error {
 
 impl Error {
     pub(crate) fn file(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
-        move |source| Self::File { operation, path: path.to_owned(), source }
+        move |source| Self::File {
+            operation,
+            path: path.to_owned(),
+            source,
+        }
     }
 }

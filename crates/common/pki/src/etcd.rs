@@ -23,7 +23,10 @@ impl EtcdFiles {
         if fs::read_to_string(&ca).ok().as_deref() != Some(bundle.ca_certificate()) {
             write_secret(&ca, bundle.ca_certificate())?;
         }
-        Ok(Self { identity: identity.to_owned(), ca })
+        Ok(Self {
+            identity: identity.to_owned(),
+            ca,
+        })
     }
 
     /// Flags of an etcd member. Clients need any certificate of the store CA, peers one with the members'
@@ -48,6 +51,10 @@ impl EtcdFiles {
     /// Flags of etcdctl.
     pub fn client_options(&self) -> Vec<String> {
         let (identity, ca) = (self.identity.display(), self.ca.display());
-        vec![format!("--cert={identity}"), format!("--key={identity}"), format!("--cacert={ca}")]
+        vec![
+            format!("--cert={identity}"),
+            format!("--key={identity}"),
+            format!("--cacert={ca}"),
+        ]
     }
 }

@@ -56,8 +56,12 @@ impl Identity {
         // Reading the version first ensures that a concurrent replacement is noticed.
         let version = FileVersion::of(path);
         let bundle = Bundle::read(path)?;
-        Self::new(Source::File(path.to_owned()), &bundle, version)
-            .map_err(|error| Error::Unusable { path: path.to_owned(), reason: error.to_string() })
+        Self::new(Source::File(path.to_owned()), &bundle, version).map_err(|error| {
+            Error::Unusable {
+                path: path.to_owned(),
+                reason: error.to_string(),
+            }
+        })
     }
 
     /// Issues and renews the certificate in memory.
@@ -81,8 +85,18 @@ impl Identity {
         roots.add(bundle.ca_der()?)?;
         let certified = Arc::new(bundle.certified_key()?);
         let name = info.name.clone();
-        let state = Mutex::new(State { certified, info, version, checked_at: Instant::now() });
-        Ok(Self(Arc::new(Inner { source, name, roots: Arc::new(roots), state })))
+        let state = Mutex::new(State {
+            certified,
+            info,
+            version,
+            checked_at: Instant::now(),
+        });
+        Ok(Self(Arc::new(Inner {
+            source,
+            name,
+            roots: Arc::new(roots),
+            state,
+        })))
     }
 
     /// The SPIFFE ID, which renewals preserve.
@@ -141,10 +155,17 @@ impl Inner {
         };
         let info = bundle.info()?;
         if info.name != self.name {
-            return Err(Error::Invalid(format!("the certificate was issued to {}", info.name)));
+            return Err(Error::Invalid(format!(
+                "the certificate was issued to {}",
+                info.name
+            )));
         }
-        *state =
-            State { certified: Arc::new(bundle.certified_key()?), info, version, checked_at: Instant::now() };
+        *state = State {
+            certified: Arc::new(bundle.certified_key()?),
+            info,
+            version,
+            checked_at: Instant::now(),
+        };
         tracing::debug!(identity = %self.name, "certificate renewed");
         Ok(())
     }

@@ -32,7 +32,10 @@ impl TokenIssuer {
     pub(crate) fn open(platform: &PlatformId, path: &Path) -> Result<Self, Error> {
         let issuer = rcgen::KeyPair::from_pem(&read(path)?).map_err(Error::from);
         let issuer = issuer.and_then(|key| Self::new(platform_issuer(platform), &key));
-        issuer.map_err(|error| Error::Unusable { path: path.to_owned(), reason: error.to_string() })
+        issuer.map_err(|error| Error::Unusable {
+            path: path.to_owned(),
+            reason: error.to_string(),
+        })
     }
 
     fn new(name: String, key: &rcgen::KeyPair) -> Result<Self, Error> {
@@ -41,26 +44,36 @@ impl TokenIssuer {
             key.serialized_der(),
             &SystemRandom::new(),
         )
-        .map_err(|error| Error::Invalid(format!("the token signing key is not a P-256 key: {error}")))?;
+        .map_err(|error| {
+            Error::Invalid(format!("the token signing key is not a P-256 key: {error}"))
+        })?;
         // An uncompressed point: the byte 4, then both coordinates.
         let (x, y) = key.public_key().as_ref()[1..].split_at(32);
         let [x, y] = [x, y].map(|coordinate| URL_SAFE_NO_PAD.encode(coordinate));
         // The key ID is the JWK thumbprint (RFC 7638).
         let canonical = format!(r#"{{"crv":"P-256","kty":"EC","x":"{x}","y":"{y}"}}"#);
         let kid = URL_SAFE_NO_PAD.encode(digest(&SHA256, canonical.as_bytes()));
-        let public_key =
-            json!({"kty": "EC", "crv": "P-256", "x": x, "y": y, "kid": kid, "alg": "ES256", "use": "sig"});
-        Ok(Self { name, key, public_key })
+        let public_key = json!({"kty": "EC", "crv": "P-256", "x": x, "y": y, "kid": kid, "alg": "ES256", "use": "sig"});
+        Ok(Self {
+            name,
+            key,
+            public_key,
+        })
     }
 
     /// The public key that verifies this issuer's tokens.
     pub fn jwks(&self) -> Jwks {
-        Jwks { keys: vec![self.public_key.clone()] }
+        Jwks {
+            keys: vec![self.public_key.clone()],
+        }
     }
 
     /// Signs a token that is valid from now. Additional claims never replace the issuer's own.
     pub fn issue(&self, audience: &str, request: &AppTokenRequest) -> Result<String, Error> {
-        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        let now = SystemTime::UNIX_EPOCH
+            .elapsed()
+            .unwrap_or_default()
+            .as_secs();
         let header = json!({"alg": "ES256", "typ": "JWT", "kid": self.public_key["kid"]});
         let mut claims = json!(request.claims);
         claims["iss"] = self.name.as_str().into();
@@ -69,7 +82,9 @@ impl TokenIssuer {
         claims["scope"] = request.scopes.join(" ").into();
         claims["iat"] = now.into();
         claims["exp"] = (now + u64::from(request.ttl_s)).into();
-        let message = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+        let message = [header, claims]
+            .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
+            .join(".");
         let signature = self.key.sign(&SystemRandom::new(), message.as_bytes());
         let signature =
             signature.map_err(|_| Error::Invalid("signing the access token failed".to_owned()))?;
@@ -82,9 +97,16 @@ impl TokenIssuer {
 pub fn read_token_file(path: &Path) -> Result<String, Error> {
     let text = read(path)?;
     let parts: Vec<&str> = text.trim().split('.').collect();
-    if parts.len() != 3 || parts.iter().any(|part| URL_SAFE_NO_PAD.decode(part).is_err()) {
+    if parts.len() != 3
+        || parts
+            .iter()
+            .any(|part| URL_SAFE_NO_PAD.decode(part).is_err())
+    {
         let reason = "the file must contain one JWT access token and nothing else".to_owned();
-        return Err(Error::Unusable { path: path.to_owned(), reason });
+        return Err(Error::Unusable {
+            path: path.to_owned(),
+            reason,
+        });
     }
     Ok(text.trim().to_owned())
 }

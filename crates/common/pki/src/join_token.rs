@@ -47,7 +47,10 @@ impl JoinToken {
 
     /// Parses the output of [`Self::to_line`].
     pub fn from_line(line: &str) -> Result<Self, Error> {
-        let rest = line.trim().strip_prefix(PREFIX).filter(|rest| rest.len() <= LENGTH_MAX);
+        let rest = line
+            .trim()
+            .strip_prefix(PREFIX)
+            .filter(|rest| rest.len() <= LENGTH_MAX);
         let unusable = |reason: &str| Error::Invalid(format!("invalid join token: {reason}"));
         let rest = rest.ok_or_else(|| unusable("wrong prefix or too long"))?;
         let bundle = Bundle::from_line(rest).map_err(|error| unusable(&error.to_string()))?;
@@ -90,18 +93,32 @@ mod tests {
         assert_eq!(read.to_line(), line);
         assert_eq!(read.name(), &ca.name("dc/a/joiner/t-1"));
         assert_eq!(read.identity().unwrap().name(), read.name());
-        assert_eq!(format!("{read:?}"), "JoinToken(spiffe://test/dc/a/joiner/t-1)");
+        assert_eq!(
+            format!("{read:?}"),
+            "JoinToken(spiffe://test/dc/a/joiner/t-1)"
+        );
     }
 
     #[test]
     fn rejects_invalid_tokens() {
         let ca = TestCa::default();
-        let line = JoinToken::new(ca.bundle("dc/a/joiner/t-1")).unwrap().to_line();
-        let other = JoinToken::new(ca.bundle("dc/a/joiner/t-1")).unwrap().to_line();
+        let line = JoinToken::new(ca.bundle("dc/a/joiner/t-1"))
+            .unwrap()
+            .to_line();
+        let other = JoinToken::new(ca.bundle("dc/a/joiner/t-1"))
+            .unwrap()
+            .to_line();
         let (front, _) = line.rsplit_once('.').unwrap();
         let (_, key) = other.rsplit_once('.').unwrap();
         let wrong_secret = format!("{front}.{key}");
-        for invalid in ["", "dujiang-join-1.", "dujiang-join-1.a.b.c", &line[1..], front, &wrong_secret] {
+        for invalid in [
+            "",
+            "dujiang-join-1.",
+            "dujiang-join-1.a.b.c",
+            &line[1..],
+            front,
+            &wrong_secret,
+        ] {
             assert!(JoinToken::from_line(invalid).is_err(), "{invalid}");
         }
         let too_long = format!("{line}{}", "A".repeat(LENGTH_MAX));

@@ -42,7 +42,12 @@ pub fn verify<T: DeserializeOwned>(
 /// Signature verification with ring, which TLS already uses.
 static RING: CryptoProvider = CryptoProvider {
     signer_factory: |_, _| Err(ErrorKind::UnsupportedAlgorithm.into()),
-    verifier_factory: |algorithm, key| Ok(Box::new(Key { algorithm: *algorithm, key: key.clone() })),
+    verifier_factory: |algorithm, key| {
+        Ok(Box::new(Key {
+            algorithm: *algorithm,
+            key: key.clone(),
+        }))
+    },
     key_utils: KeyUtils::new_unimplemented(),
 };
 

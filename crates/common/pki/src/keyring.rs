@@ -24,7 +24,11 @@ const BACKUP_ROLE: &str = "dujiang_backup";
 
 /// The name under which a role's password is derived and listed after `generation` rotations.
 pub fn credential_name(role: &str, generation: u32) -> String {
-    if generation == 0 { role.to_owned() } else { format!("{role}/{generation}") }
+    if generation == 0 {
+        role.to_owned()
+    } else {
+        format!("{role}/{generation}")
+    }
 }
 
 /// The source of passwords and message signatures. Its debug output is redacted.
@@ -53,7 +57,10 @@ impl Keyring {
     pub fn new(secret: &[u8]) -> Self {
         let key = Key::new(HMAC_SHA256, secret.trim_ascii());
         let message_key = hmac::sign(&key, MESSAGE_KEY_LABEL).as_ref().to_vec();
-        Self { passwords: Passwords::Derived(key), message_key }
+        Self {
+            passwords: Passwords::Derived(key),
+            message_key,
+        }
     }
 
     /// Reads a file with either the platform secret or [`HostKeys`] as JSON. Fails if it is empty or malformed.
@@ -65,8 +72,12 @@ impl Keyring {
             Some(b'{') => {
                 let keys: HostKeys = serde_json::from_slice(&bytes)?;
                 let message_key = HEXLOWER.decode(keys.message_key.0.as_bytes());
-                let message_key = message_key.map_err(|_| invalid("the message key is not hexadecimal"))?;
-                Ok(Self { passwords: Passwords::Listed(keys, path.to_owned()), message_key })
+                let message_key =
+                    message_key.map_err(|_| invalid("the message key is not hexadecimal"))?;
+                Ok(Self {
+                    passwords: Passwords::Listed(keys, path.to_owned()),
+                    message_key,
+                })
             }
             Some(_) => Ok(Self::new(&bytes)),
         }
@@ -83,9 +94,17 @@ impl Keyring {
 
     /// The generation of the listed password of a role; 0 if it was never rotated or is not listed.
     pub fn generation(&self, unit: &UnitId, role: &str) -> u32 {
-        let Passwords::Listed(keys, _) = &self.passwords else { return 0 };
-        let mut names = keys.passwords.get(unit).into_iter().flat_map(|roles| roles.keys());
-        names.find_map(|name| name.strip_prefix(role)?.strip_prefix('/')?.parse().ok()).unwrap_or_default()
+        let Passwords::Listed(keys, _) = &self.passwords else {
+            return 0;
+        };
+        let mut names = keys
+            .passwords
+            .get(unit)
+            .into_iter()
+            .flat_map(|roles| roles.keys());
+        names
+            .find_map(|name| name.strip_prefix(role)?.strip_prefix('/')?.parse().ok())
+            .unwrap_or_default()
     }
 
     /// The password of a role in its listed generation.
@@ -97,9 +116,10 @@ impl Keyring {
     pub fn covers(&self, unit: &UnitId) -> bool {
         match &self.passwords {
             Passwords::Derived(_) => true,
-            Passwords::Listed(keys, _) => {
-                keys.passwords.get(unit).is_some_and(|it| it.contains_key(AGENT_DATABASE_ROLE))
-            }
+            Passwords::Listed(keys, _) => keys
+                .passwords
+                .get(unit)
+                .is_some_and(|it| it.contains_key(AGENT_DATABASE_ROLE)),
         }
     }
 
@@ -111,7 +131,12 @@ impl Keyring {
                 HEXLOWER.encode(hmac::sign(key, format!("{unit}/{role}").as_bytes()).as_ref())
             }
             Passwords::Listed(keys, _) => {
-                keys.passwords.get(unit).and_then(|roles| roles.get(role)).cloned().unwrap_or_default().0
+                keys.passwords
+                    .get(unit)
+                    .and_then(|roles| roles.get(role))
+                    .cloned()
+                    .unwrap_or_default()
+                    .0
             }
         }
     }
@@ -128,7 +153,11 @@ impl Keyring {
                 let tag = hmac::sign(key, format!("dujiang application {application}").as_bytes());
                 Some(ApplicationKey(Secret(HEXLOWER.encode(tag.as_ref()))))
             }
-            Passwords::Listed(keys, _) => keys.application_keys.get(application).cloned().map(ApplicationKey),
+            Passwords::Listed(keys, _) => keys
+                .application_keys
+                .get(application)
+                .cloned()
+                .map(ApplicationKey),
         }
     }
 
@@ -139,15 +168,25 @@ impl Keyring {
         units: impl Iterator<Item = &'a UnitId>,
     ) -> HostKeys {
         let passwords = units.filter_map(|unit| {
-            let name = credential_name(application.as_str(), self.generation(unit, application.as_str()));
-            let password = Some(self.password(unit, &name)).filter(|password| !password.is_empty())?;
+            let name = credential_name(
+                application.as_str(),
+                self.generation(unit, application.as_str()),
+            );
+            let password =
+                Some(self.password(unit, &name)).filter(|password| !password.is_empty())?;
             Some((unit.clone(), [(name, Secret(password))].into()))
         });
-        HostKeys { passwords: passwords.collect(), ..self.export([]) }
+        HostKeys {
+            passwords: passwords.collect(),
+            ..self.export([])
+        }
     }
 
     /// The subset for a host with replicas of these units, each given with its application and password generation.
-    pub fn export<'a>(&self, units: impl IntoIterator<Item = (&'a UnitId, &'a AppId, u32)>) -> HostKeys {
+    pub fn export<'a>(
+        &self,
+        units: impl IntoIterator<Item = (&'a UnitId, &'a AppId, u32)>,
+    ) -> HostKeys {
         let passwords = units.into_iter().map(|(unit, application, generation)| {
             let roles = [
                 AGENT_DATABASE_ROLE,
@@ -158,7 +197,12 @@ impl Keyring {
                 &credential_name(DBA_DATABASE_ROLE, generation),
                 &credential_name(application.as_str(), generation),
             ];
-            (unit.clone(), roles.map(|role| (role.to_owned(), Secret(self.password(unit, role)))).into())
+            (
+                unit.clone(),
+                roles
+                    .map(|role| (role.to_owned(), Secret(self.password(unit, role))))
+                    .into(),
+            )
         });
         HostKeys {
             passwords: passwords.collect(),
@@ -175,7 +219,9 @@ impl Keyring {
     /// Verifies a signature in constant time.
     pub fn verify(&self, body: &[u8], signature: &str) -> bool {
         let tag = HEXLOWER_PERMISSIVE.decode(signature.as_bytes());
-        tag.is_ok_and(|tag| hmac::verify(&Key::new(HMAC_SHA256, &self.message_key), body, &tag).is_ok())
+        tag.is_ok_and(|tag| {
+            hmac::verify(&Key::new(HMAC_SHA256, &self.message_key), body, &tag).is_ok()
+        })
     }
 }
 
@@ -187,7 +233,10 @@ mod tests {
     fn password_matches_openssl() {
         // printf unit-1/app | openssl dgst -sha256 -hmac key
         let expected = "98f4aa9aac022dc5cd9a0707a5c3f501db651ec29f35fa23610bc2805b239b08";
-        assert_eq!(Keyring::new(b"key\n").password(&UnitId::new("unit-1").unwrap(), "app"), expected);
+        assert_eq!(
+            Keyring::new(b"key\n").password(&UnitId::new("unit-1").unwrap(), "app"),
+            expected
+        );
     }
 
     #[test]
@@ -196,7 +245,10 @@ mod tests {
         let signature = secret.sign(b"unit-1/app");
         assert!(secret.verify(b"unit-1/app", &signature));
         assert!(!secret.verify(b"unit-1/app2", &signature));
-        assert_ne!(signature, secret.password(&UnitId::new("unit-1").unwrap(), "app"));
+        assert_ne!(
+            signature,
+            secret.password(&UnitId::new("unit-1").unwrap(), "app")
+        );
         for invalid in ["", "0", "zz", "é", &signature[2..]] {
             assert!(!secret.verify(b"unit-1/app", invalid), "{invalid}");
         }
@@ -208,14 +260,29 @@ mod tests {
         let [own, other] = ["unit-1", "unit-2"].map(|name| UnitId::new(name).unwrap());
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("keyring.json");
-        fs::write(&path, serde_json::to_vec(&master.export([(&own, &app, 0)])).unwrap()).unwrap();
+        fs::write(
+            &path,
+            serde_json::to_vec(&master.export([(&own, &app, 0)])).unwrap(),
+        )
+        .unwrap();
         let host = Keyring::read(&path).unwrap();
         assert_eq!(host.password(&own, "app"), master.password(&own, "app"));
         assert_eq!(host.password(&other, "app"), "");
         assert!(master.verify(b"body", &host.sign(b"body")));
-        fs::write(&path, serde_json::to_vec(&master.export([(&other, &app, 2)])).unwrap()).unwrap();
-        assert_eq!(host.reloaded().current_password(&other, "app"), master.password(&other, "app/2"));
-        assert_eq!(host.reloaded().password(&other, "app"), "", "a rotation withdraws the old password");
+        fs::write(
+            &path,
+            serde_json::to_vec(&master.export([(&other, &app, 2)])).unwrap(),
+        )
+        .unwrap();
+        assert_eq!(
+            host.reloaded().current_password(&other, "app"),
+            master.password(&other, "app/2")
+        );
+        assert_eq!(
+            host.reloaded().password(&other, "app"),
+            "",
+            "a rotation withdraws the old password"
+        );
     }
 
     #[test]
@@ -223,7 +290,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("secret");
         fs::write(&path, " key\n").unwrap();
-        assert_eq!(Keyring::read(&path).unwrap().sign(b"x"), Keyring::new(b"key").sign(b"x"));
+        assert_eq!(
+            Keyring::read(&path).unwrap().sign(b"x"),
+            Keyring::new(b"key").sign(b"x")
+        );
         fs::write(&path, "\n").unwrap();
         assert!(Keyring::read(&path).is_err());
     }

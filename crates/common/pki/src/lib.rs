@@ -37,7 +37,9 @@ pub use allowed_peers::AllowedPeers;
 pub use application_key::ApplicationKey;
 pub use bundle::{Bundle, SigningRequest};
 pub use ca::{CaDirectory, CertificateAuthority, IssuancePolicy, LIFETIME, ca_file};
-pub use clients::{Connector, anonymous_http_client, external_http_client, http_client, plain_http_client};
+pub use clients::{
+    Connector, anonymous_http_client, external_http_client, http_client, plain_http_client,
+};
 pub use engine::EngineIdentity;
 pub use error::Error;
 pub use etcd::EtcdFiles;

@@ -27,18 +27,31 @@ enum Mode {
 impl TlsListener {
     /// Requires a client certificate, and adds its [`crate::Peer`] to each request's extensions.
     pub fn mutual(tcp: TcpListener, acceptor: Acceptor) -> Self {
-        Self { tcp, mode: Mode::Mutual(acceptor), uds: None, close_on_expiry: false }
+        Self {
+            tcp,
+            mode: Mode::Mutual(acceptor),
+            uds: None,
+            close_on_expiry: false,
+        }
     }
 
     /// Accepts clients without a certificate.
     pub fn public(tcp: TcpListener, acceptor: PublicAcceptor) -> Self {
-        Self { tcp, mode: Mode::Public(acceptor), uds: None, close_on_expiry: false }
+        Self {
+            tcp,
+            mode: Mode::Public(acceptor),
+            uds: None,
+            close_on_expiry: false,
+        }
     }
 
     /// Drains each connection when its client certificate expires.
     #[must_use]
     pub fn close_on_expiry(self) -> Self {
-        Self { close_on_expiry: true, ..self }
+        Self {
+            close_on_expiry: true,
+            ..self
+        }
     }
 
     /// Also accepts local processes of the same user on a Unix domain socket. Their requests have no `Peer`.
@@ -47,7 +60,10 @@ impl TlsListener {
         let uds = self.tcp.local_addr().and_then(UdsListener::bind).inspect_err(|error| {
             tracing::warn!(%error, "cannot bind the Unix domain socket; local clients will use TCP");
         });
-        Self { uds: uds.ok(), ..self }
+        Self {
+            uds: uds.ok(),
+            ..self
+        }
     }
 }
 

@@ -36,7 +36,10 @@ impl Tls {
 }
 
 /// Connects with TLS regardless of the configured `sslmode`. The host must be an IP address.
-pub async fn connect(config: &Config, tls: &Tls) -> Result<(Client, Connection), tokio_postgres::Error> {
+pub async fn connect(
+    config: &Config,
+    tls: &Tls,
+) -> Result<(Client, Connection), tokio_postgres::Error> {
     let mut config = config.clone();
     config.ssl_mode(SslMode::Require);
     config.connect(tls.clone()).await
@@ -59,9 +62,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> MakeTlsConnect<S> for T
     type Error = io::Error;
 
     fn make_tls_connect(&mut self, host: &str) -> io::Result<Handshake> {
-        let not_an_address =
-            |_| io::Error::new(io::ErrorKind::InvalidInput, format!("{host} is not an IP address"));
-        Ok(Handshake { connector: self.0.clone(), address: host.parse().map_err(not_an_address)? })
+        let not_an_address = |_| {
+            io::Error::new(
+                io::ErrorKind::InvalidInput,
+                format!("{host} is not an IP address"),
+            )
+        };
+        Ok(Handshake {
+            connector: self.0.clone(),
+            address: host.parse().map_err(not_an_address)?,
+        })
     }
 }
 
@@ -71,7 +81,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> TlsConnect<S> for Hands
     type Future = Pin<Box<dyn Future<Output = io::Result<Stream<S>>> + Send>>;
 
     fn connect(self, stream: S) -> Self::Future {
-        Box::pin(async move { self.connector.connect(self.address, stream).await.map(Stream) })
+        Box::pin(async move {
+            self.connector
+                .connect(self.address, stream)
+                .await
+                .map(Stream)
+        })
     }
 }
 
@@ -93,7 +108,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<S> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.0).poll_write(cx, buf)
     }
 

@@ -32,8 +32,11 @@ impl ServerCertificate {
     pub fn from_pem(text: &str) -> Result<Self, Error> {
         let invalid = |reason: String| Error::Invalid(reason);
         let chain = CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>();
-        let chain = chain.map_err(|error| invalid(format!("a certificate cannot be read: {error}")))?;
-        let first = chain.first().ok_or_else(|| invalid("no certificate found".to_owned()))?;
+        let chain =
+            chain.map_err(|error| invalid(format!("a certificate cannot be read: {error}")))?;
+        let first = chain
+            .first()
+            .ok_or_else(|| invalid("no certificate found".to_owned()))?;
         let (hosts, not_after) = hosts_and_expiry(first)?;
         let key = PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| match error {
             rustls::pki_types::pem::Error::NoItemsFound => {
@@ -48,7 +51,11 @@ impl ServerCertificate {
             }
             other => invalid(format!("the certificate is not usable for TLS: {other}")),
         })?;
-        Ok(Self { certified: Arc::new(certified), hosts, not_after })
+        Ok(Self {
+            certified: Arc::new(certified),
+            hosts,
+            not_after,
+        })
     }
 
     /// The subject alternative names in URL host syntax, possibly with wildcards.
@@ -59,9 +66,9 @@ impl ServerCertificate {
     /// True if it is valid for the DNS name. A wildcard matches one label (RFC 9525, section 6.3).
     fn covers(&self, name: &str) -> bool {
         self.hosts.iter().any(|host| match host.strip_prefix("*.") {
-            Some(domain) => {
-                name.split_once('.').is_some_and(|(_, parent)| parent.eq_ignore_ascii_case(domain))
-            }
+            Some(domain) => name
+                .split_once('.')
+                .is_some_and(|(_, parent)| parent.eq_ignore_ascii_case(domain)),
             None => host.eq_ignore_ascii_case(name),
         })
     }
@@ -75,8 +82,12 @@ impl ServerCertificate {
 fn hosts_and_expiry(certificate: &CertificateDer<'_>) -> Result<(Vec<String>, SystemTime), Error> {
     let unreadable = || Error::Invalid("the first certificate cannot be read".to_owned());
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).map_err(|_| unreadable())?;
-    let alternatives = parsed.subject_alternative_name().map_err(|_| unreadable())?;
-    let names = alternatives.iter().flat_map(|names| &names.value.general_names);
+    let alternatives = parsed
+        .subject_alternative_name()
+        .map_err(|_| unreadable())?;
+    let names = alternatives
+        .iter()
+        .flat_map(|names| &names.value.general_names);
     let hosts: Vec<String> = names.filter_map(host).collect();
     if hosts.is_empty() {
         // Browsers ignore the common name.
@@ -93,8 +104,10 @@ fn host(name: &GeneralName<'_>) -> Option<String> {
         GeneralName::DNSName(name) => Some((*name).to_owned()),
         GeneralName::IPAddress(bytes) => {
             let v4 = <[u8; 4]>::try_from(*bytes).map(|bytes| Ipv4Addr::from(bytes).to_string());
-            v4.or_else(|_| <[u8; 16]>::try_from(*bytes).map(|bytes| format!("[{}]", Ipv6Addr::from(bytes))))
-                .ok()
+            v4.or_else(|_| {
+                <[u8; 16]>::try_from(*bytes).map(|bytes| format!("[{}]", Ipv6Addr::from(bytes)))
+            })
+            .ok()
         }
         _ => None,
     }
@@ -113,8 +126,12 @@ struct SniResolver(Mutex<Vec<ServerCertificate>>);
 impl ResolvesServerCert for SniResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let certificates = lock(&self.0);
-        let named = hello.server_name().and_then(|name| certificates.iter().find(|one| one.covers(name)));
-        named.or(certificates.last()).map(|certificate| Arc::clone(&certificate.certified))
+        let named = hello
+            .server_name()
+            .and_then(|name| certificates.iter().find(|one| one.covers(name)));
+        named
+            .or(certificates.last())
+            .map(|certificate| Arc::clone(&certificate.certified))
     }
 }
 
@@ -130,7 +147,10 @@ impl PublicAcceptor {
     pub fn with_http2(self) -> Self {
         let mut config = ServerConfig::clone(self.tls.config());
         config.alpn_protocols.insert(0, b"h2".to_vec());
-        Self { tls: TlsAcceptor::from(Arc::new(config)), ..self }
+        Self {
+            tls: TlsAcceptor::from(Arc::new(config)),
+            ..self
+        }
     }
 
     /// An acceptor without certificates; handshakes fail until some are set.
@@ -142,7 +162,10 @@ impl PublicAcceptor {
             .with_no_client_auth()
             .with_cert_resolver(Arc::clone(&resolver) as Arc<dyn ResolvesServerCert>);
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
-        Ok(Self { tls: TlsAcceptor::from(Arc::new(config)), resolver })
+        Ok(Self {
+            tls: TlsAcceptor::from(Arc::new(config)),
+            resolver,
+        })
     }
 
     /// Replaces the certificates for new connections. The first that covers the server name is used, otherwise the last.
@@ -172,7 +195,10 @@ mod tests {
     fn self_signed(names: &[&str]) -> (String, String) {
         let key = KeyPair::generate().unwrap();
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-        let certificate = CertificateParams::new(names).unwrap().self_signed(&key).unwrap();
+        let certificate = CertificateParams::new(names)
+            .unwrap()
+            .self_signed(&key)
+            .unwrap();
         (certificate.pem(), key.serialize_pem())
     }
 
@@ -180,21 +206,33 @@ mod tests {
     async fn accepts_tls_12_and_13() {
         let (certificate, key) = self_signed(&["console.corp.example"]);
         let acceptor = PublicAcceptor::new().unwrap();
-        acceptor.set_certificates(vec![ServerCertificate::from_pem(&format!("{certificate}{key}")).unwrap()]);
+        acceptor.set_certificates(vec![
+            ServerCertificate::from_pem(&format!("{certificate}{key}")).unwrap(),
+        ]);
         for version in [&rustls::version::TLS12, &rustls::version::TLS13] {
             let mut roots = RootCertStore::empty();
-            roots.add(CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap()).unwrap();
+            roots
+                .add(CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap())
+                .unwrap();
             let config = ClientConfig::builder_with_provider(crate::crypto::provider());
-            let config = config.with_protocol_versions(&[version]).unwrap().with_root_certificates(roots);
+            let config = config
+                .with_protocol_versions(&[version])
+                .unwrap()
+                .with_root_certificates(roots);
             let mut config = config.with_no_client_auth();
             config.alpn_protocols = [&b"h2"[..], b"http/1.1"].map(<[u8]>::to_vec).to_vec();
             let (client_io, server_io) = tokio::io::duplex(1 << 16);
             let host = ServerName::try_from("console.corp.example").unwrap();
             let connector = TlsConnector::from(Arc::new(config));
-            let (accepted, connected) =
-                tokio::join!(acceptor.accept(server_io), connector.connect(host, client_io));
+            let (accepted, connected) = tokio::join!(
+                acceptor.accept(server_io),
+                connector.connect(host, client_io)
+            );
             let session = connected.unwrap();
-            let agreed = (session.get_ref().1.protocol_version(), session.get_ref().1.alpn_protocol());
+            let agreed = (
+                session.get_ref().1.protocol_version(),
+                session.get_ref().1.alpn_protocol(),
+            );
             assert_eq!(agreed, (Some(version.version), Some(&b"http/1.1"[..])));
             drop(accepted.unwrap());
         }
@@ -202,11 +240,23 @@ mod tests {
 
     #[test]
     fn requires_matching_certificate_and_key() {
-        let (certificate, key) =
-            self_signed(&["console.corp.example", "*.corp.example", "10.1.1.1", "fd00::1"]);
+        let (certificate, key) = self_signed(&[
+            "console.corp.example",
+            "*.corp.example",
+            "10.1.1.1",
+            "fd00::1",
+        ]);
         let (other, other_key) = self_signed(&["other.corp.example"]);
-        let hosts = ["console.corp.example", "*.corp.example", "10.1.1.1", "[fd00::1]"];
-        for valid in [format!("{certificate}{other}{key}"), format!("{key}{certificate}")] {
+        let hosts = [
+            "console.corp.example",
+            "*.corp.example",
+            "10.1.1.1",
+            "[fd00::1]",
+        ];
+        for valid in [
+            format!("{certificate}{other}{key}"),
+            format!("{key}{certificate}"),
+        ] {
             assert_eq!(ServerCertificate::from_pem(&valid).unwrap().hosts(), hosts);
         }
         let (nameless, its_key) = self_signed(&[]);
@@ -215,16 +265,34 @@ mod tests {
             (String::new(), "no certificate found"),
             (key.clone(), "no certificate found"),
             (certificate.clone(), "no unencrypted private key found"),
-            (format!("{certificate}{encrypted}"), "no unencrypted private key found"),
-            (format!("{certificate}{other_key}"), "the key does not belong to the first certificate"),
-            (format!("{other}{certificate}{key}"), "the key does not belong to the first certificate"),
+            (
+                format!("{certificate}{encrypted}"),
+                "no unencrypted private key found",
+            ),
+            (
+                format!("{certificate}{other_key}"),
+                "the key does not belong to the first certificate",
+            ),
+            (
+                format!("{other}{certificate}{key}"),
+                "the key does not belong to the first certificate",
+            ),
             (
                 format!("{nameless}{its_key}"),
                 "the first certificate names no host as subject alternative name",
             ),
-            (certificate.replace("MII", "NII") + &key, "the first certificate cannot be read"),
+            (
+                certificate.replace("MII", "NII") + &key,
+                "the first certificate cannot be read",
+            ),
         ] {
-            assert_eq!(ServerCertificate::from_pem(&invalid).unwrap_err().to_string(), reason, "{invalid}");
+            assert_eq!(
+                ServerCertificate::from_pem(&invalid)
+                    .unwrap_err()
+                    .to_string(),
+                reason,
+                "{invalid}"
+            );
         }
     }
 }

@@ -34,9 +34,15 @@ impl std::fmt::Debug for CertificateFile {
 impl CertificateReloader {
     /// Loads the files; the last is the default certificate. Handshakes fail until at least one file is usable.
     pub fn open(paths: &[PathBuf]) -> Result<Self, Error> {
-        let files =
-            paths.iter().map(|path| CertificateFile { path: path.clone(), content: None, loaded: None });
-        let mut reloader = Self { files: files.collect(), acceptor: PublicAcceptor::new()? };
+        let files = paths.iter().map(|path| CertificateFile {
+            path: path.clone(),
+            content: None,
+            loaded: None,
+        });
+        let mut reloader = Self {
+            files: files.collect(),
+            acceptor: PublicAcceptor::new()?,
+        };
         reloader.reload();
         Ok(reloader)
     }
@@ -62,7 +68,12 @@ impl CertificateReloader {
 
     fn reload(&mut self) {
         self.files.iter_mut().for_each(CertificateFile::reload);
-        self.acceptor.set_certificates(self.files.iter().filter_map(|file| file.loaded.clone()).collect());
+        self.acceptor.set_certificates(
+            self.files
+                .iter()
+                .filter_map(|file| file.loaded.clone())
+                .collect(),
+        );
     }
 }
 
@@ -115,8 +126,11 @@ mod tests {
         let mut reloader = CertificateReloader::open(std::slice::from_ref(&file)).unwrap();
         let connector = Connector::new(&ca.identity("operator/li"), AllowedPeers::any()).unwrap();
         let pem = |path: &str| ca.bundle(path).to_pem();
-        let expired =
-            ca.ca().issue_for(&ca.name("dc/x/control"), &[LOCALHOST], Duration::ZERO).unwrap().to_pem();
+        let expired = ca
+            .ca()
+            .issue_for(&ca.name("dc/x/control"), &[LOCALHOST], Duration::ZERO)
+            .unwrap()
+            .to_pem();
         for (text, presented) in [
             (pem("dc/a/control")[..900].to_owned(), None),
             (pem("dc/a/control"), Some("a")),
@@ -128,13 +142,19 @@ mod tests {
             fs::write(&file, text).unwrap();
             reloader.reload();
             let (client_io, server_io) = tokio::io::duplex(1 << 16);
-            let (_, peer) =
-                tokio::join!(reloader.acceptor.accept(server_io), connector.probe(LOCALHOST, client_io));
-            let dc = peer.ok().and_then(|peer| peer.name.dc().map(ToString::to_string));
+            let (_, peer) = tokio::join!(
+                reloader.acceptor.accept(server_io),
+                connector.probe(LOCALHOST, client_io)
+            );
+            let dc = peer
+                .ok()
+                .and_then(|peer| peer.name.dc().map(ToString::to_string));
             assert_eq!(dc.as_deref(), presented);
         }
         fs::remove_file(&file).unwrap();
         reloader.reload();
-        assert!(reloader.files[0].loaded.is_some() && matches!(reloader.files[0].content, Some(Err(_))));
+        assert!(
+            reloader.files[0].loaded.is_some() && matches!(reloader.files[0].content, Some(Err(_)))
+        );
     }
 }

@@ -39,7 +39,13 @@ pub(crate) fn list_of(
 
 /// The serial numbers in a PEM list, in decimal as in `pg_stat_ssl.client_serial`. Empty if the list is invalid.
 pub fn revoked_serial_numbers(list: &str) -> Vec<String> {
-    let Ok((_, pem)) = x509_parser::pem::parse_x509_pem(list.as_bytes()) else { return Vec::new() };
-    let Ok((_, list)) = x509_parser::parse_x509_crl(&pem.contents) else { return Vec::new() };
-    list.iter_revoked_certificates().map(|entry| entry.serial().to_string()).collect()
+    let Ok((_, pem)) = x509_parser::pem::parse_x509_pem(list.as_bytes()) else {
+        return Vec::new();
+    };
+    let Ok((_, list)) = x509_parser::parse_x509_crl(&pem.contents) else {
+        return Vec::new();
+    };
+    list.iter_revoked_certificates()
+        .map(|entry| entry.serial().to_string())
+        .collect()
 }

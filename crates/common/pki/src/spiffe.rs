@@ -111,27 +111,48 @@ pub struct SpiffeId {
 impl SpiffeId {
     /// The process with a role on the host that is named after its data center; see [`Self::on`].
     pub fn in_dc(platform: &PlatformId, dc: &DcId, role: Role) -> Self {
-        Self { platform: platform.clone(), dc: Some(dc.clone()), host: Some(dc.into()), role, subject: None }
+        Self {
+            platform: platform.clone(),
+            dc: Some(dc.clone()),
+            host: Some(dc.into()),
+            role,
+            subject: None,
+        }
     }
 
     /// Instances of an application in a data center.
     pub fn application(platform: &PlatformId, dc: &DcId, application: &AppId) -> Self {
-        Self { subject: Some(application.clone()), ..Self::in_dc(platform, dc, Role::Application) }
+        Self {
+            subject: Some(application.clone()),
+            ..Self::in_dc(platform, dc, Role::Application)
+        }
     }
 
     /// A control server outside the data centers.
     pub fn control(platform: &PlatformId) -> Self {
-        Self { platform: platform.clone(), dc: None, host: None, role: Role::Control, subject: None }
+        Self {
+            platform: platform.clone(),
+            dc: None,
+            host: None,
+            role: Role::Control,
+            subject: None,
+        }
     }
 
     /// A user with read-only access to databases.
     pub fn read_only(platform: &PlatformId) -> Self {
-        Self { role: Role::ReadOnly, ..Self::control(platform) }
+        Self {
+            role: Role::ReadOnly,
+            ..Self::control(platform)
+        }
     }
 
     /// A user with write access to a database.
     pub fn dba(platform: &PlatformId) -> Self {
-        Self { role: Role::Dba, ..Self::control(platform) }
+        Self {
+            role: Role::Dba,
+            ..Self::control(platform)
+        }
     }
 
     /// An operator. Fails if `name` is not a valid resource name.
@@ -149,13 +170,19 @@ impl SpiffeId {
     /// The holder of a join token.
     pub fn joiner(platform: &PlatformId, dc: &DcId, token: &str) -> Result<Self, Error> {
         let token = AppId::new(token).map_err(|error| Error::Invalid(error.to_string()))?;
-        Ok(Self { subject: Some(token), ..Self::in_dc(platform, dc, Role::Joiner) })
+        Ok(Self {
+            subject: Some(token),
+            ..Self::in_dc(platform, dc, Role::Joiner)
+        })
     }
 
     /// The same process on another host of its data center.
     #[must_use]
     pub fn on(self, host: &HostId) -> Self {
-        Self { host: self.dc.as_ref().map(|_| host.clone()), ..self }
+        Self {
+            host: self.dc.as_ref().map(|_| host.clone()),
+            ..self
+        }
     }
 
     /// The host, if it belongs to a data center.
@@ -204,12 +231,18 @@ impl fmt::Display for SpiffeId {
         write!(f, "{SCHEME}{}", self.platform)?;
         if let Some(dc) = &self.dc {
             write!(f, "/dc/{dc}")?;
-            if let Some(host) = self.host.as_ref().filter(|host| host.as_str() != dc.as_str()) {
+            if let Some(host) = self
+                .host
+                .as_ref()
+                .filter(|host| host.as_str() != dc.as_str())
+            {
                 write!(f, "/host/{host}")?;
             }
         }
         write!(f, "/{}", self.role)?;
-        self.subject.as_ref().map_or(Ok(()), |name| write!(f, "/{name}"))
+        self.subject
+            .as_ref()
+            .map_or(Ok(()), |name| write!(f, "/{name}"))
     }
 }
 
@@ -221,25 +254,50 @@ impl FromStr for SpiffeId {
                 "{text:?} is not a valid SPIFFE ID; expected {SCHEME}PLATFORM[/dc/DC[/host/HOST]]/ROLE[/SUBJECT]"
             ))
         };
-        let mut segments = text.strip_prefix(SCHEME).ok_or_else(invalid)?.split('/').peekable();
-        let platform =
-            segments.next().and_then(|segment| PlatformId::new(segment).ok()).ok_or_else(invalid)?;
+        let mut segments = text
+            .strip_prefix(SCHEME)
+            .ok_or_else(invalid)?
+            .split('/')
+            .peekable();
+        let platform = segments
+            .next()
+            .and_then(|segment| PlatformId::new(segment).ok())
+            .ok_or_else(invalid)?;
         let dc = match segments.next_if_eq(&"dc") {
-            Some(_) => Some(segments.next().and_then(|segment| DcId::new(segment).ok()).ok_or_else(invalid)?),
+            Some(_) => Some(
+                segments
+                    .next()
+                    .and_then(|segment| DcId::new(segment).ok())
+                    .ok_or_else(invalid)?,
+            ),
             None => None,
         };
         let host = match segments.next_if(|segment| dc.is_some() && *segment == "host") {
-            Some(_) => {
-                Some(segments.next().and_then(|segment| HostId::new(segment).ok()).ok_or_else(invalid)?)
-            }
+            Some(_) => Some(
+                segments
+                    .next()
+                    .and_then(|segment| HostId::new(segment).ok())
+                    .ok_or_else(invalid)?,
+            ),
             None => dc.as_ref().map(HostId::from),
         };
         let role = segments.next().ok_or_else(invalid)?;
-        let role = *Role::ALL.iter().find(|known| known.as_str() == role).ok_or_else(invalid)?;
-        let name = segments.next().map(AppId::new).transpose().map_err(|_| invalid())?;
+        let role = *Role::ALL
+            .iter()
+            .find(|known| known.as_str() == role)
+            .ok_or_else(invalid)?;
+        let name = segments
+            .next()
+            .map(AppId::new)
+            .transpose()
+            .map_err(|_| invalid())?;
         let needs_subject = matches!(role, Role::Application | Role::Operator | Role::Joiner);
-        let needs_dc = !matches!(role, Role::Control | Role::Operator | Role::ReadOnly | Role::Dba);
-        let unexpected_dc = matches!(role, Role::Operator | Role::ReadOnly | Role::Dba) && dc.is_some();
+        let needs_dc = !matches!(
+            role,
+            Role::Control | Role::Operator | Role::ReadOnly | Role::Dba
+        );
+        let unexpected_dc =
+            matches!(role, Role::Operator | Role::ReadOnly | Role::Dba) && dc.is_some();
         if segments.next().is_some()
             || needs_subject != name.is_some()
             || needs_dc && dc.is_none()
@@ -247,7 +305,13 @@ impl FromStr for SpiffeId {
         {
             return Err(invalid());
         }
-        Ok(Self { platform, dc, host, role, subject: name })
+        Ok(Self {
+            platform,
+            dc,
+            host,
+            role,
+            subject: name,
+        })
     }
 }
 
@@ -312,7 +376,11 @@ mod tests {
         let common = |text: &str| text.parse::<SpiffeId>().unwrap().common_name();
         assert_eq!(common("spiffe://p/dc/a/application/app"), "app");
         assert_eq!(common("spiffe://p/dc/a/agent"), "dujiang");
-        for other in ["spiffe://p/operator/app", "spiffe://p/dc/a/gateway", "spiffe://p/control"] {
+        for other in [
+            "spiffe://p/operator/app",
+            "spiffe://p/dc/a/gateway",
+            "spiffe://p/control",
+        ] {
             assert!(common(other).contains('/'), "{other}");
         }
     }

@@ -27,14 +27,16 @@ impl TestCa {
     /// A new CA for the named platform.
     pub fn new(platform: &str) -> Self {
         let platform = PlatformId::new(platform).expect("valid platform name");
-        let generated = CertificateAuthority::generate(&platform, "platform", IssuancePolicy::default());
+        let generated =
+            CertificateAuthority::generate(&platform, "platform", IssuancePolicy::default());
         Self(Arc::new(generated.expect("generate the CA")))
     }
 
     /// A CA whose certificates expire after `lifetime_s` seconds.
     pub fn with_lifetime(lifetime_s: u64) -> Self {
         let platform = PlatformId::new("test").expect("valid platform name");
-        let generated = CertificateAuthority::generate(&platform, "platform", IssuancePolicy { lifetime_s });
+        let generated =
+            CertificateAuthority::generate(&platform, "platform", IssuancePolicy { lifetime_s });
         Self(Arc::new(generated.expect("generate the CA")))
     }
 
@@ -42,7 +44,9 @@ impl TestCa {
     pub fn persisted_in(dir: &Path) -> Self {
         let platform = PlatformId::new("test").expect("valid platform name");
         let ca_dir = CaDirectory::of(dir);
-        ca_dir.prepare(&platform, IssuancePolicy::default()).expect("generate the CA");
+        ca_dir
+            .prepare(&platform, IssuancePolicy::default())
+            .expect("generate the CA");
         Self(Arc::new(ca_dir.platform().expect("load the CA")))
     }
 
@@ -60,7 +64,9 @@ impl TestCa {
 
     /// A bundle for a SPIFFE path.
     pub fn bundle(&self, path: &str) -> Bundle {
-        self.0.issue(&self.name(path), &addresses()).expect("issue the certificate")
+        self.0
+            .issue(&self.name(path), &addresses())
+            .expect("issue the certificate")
     }
 
     /// The SPIFFE ID of a path.
@@ -97,24 +103,40 @@ pub struct TestProvider {
 impl TestProvider {
     /// Starts a provider with a new key.
     pub async fn start() -> Self {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
-        let url = format!("http://{}", listener.local_addr().expect("the listener is bound"));
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
+            .await
+            .expect("a port is free");
+        let url = format!(
+            "http://{}",
+            listener.local_addr().expect("the listener is bound")
+        );
         let issuer = TokenIssuer::generate(url.clone()).expect("a key can be generated");
-        let discovery = serde_json::json!({"issuer": url, "jwks_uri": format!("{url}/keys")}).to_string();
+        let discovery =
+            serde_json::json!({"issuer": url, "jwks_uri": format!("{url}/keys")}).to_string();
         let keys = serde_json::json!(issuer.jwks()).to_string();
         let mut server = tokio::task::JoinSet::new();
         server.spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let (mut stream, mut head) = (BufReader::new(stream), String::new());
-                while stream.read_line(&mut head).await.is_ok_and(|length| length > 2) {}
+                while stream
+                    .read_line(&mut head)
+                    .await
+                    .is_ok_and(|length| length > 2)
+                {}
                 let body = match head.split(' ').nth(1) {
                     Some("/.well-known/openid-configuration") => &discovery,
                     Some("/keys") => &keys,
                     _ => continue,
                 };
-                let _ = stream.write_all(format!("HTTP/1.0 200 OK\r\n\r\n{body}").as_bytes()).await;
+                let _ = stream
+                    .write_all(format!("HTTP/1.0 200 OK\r\n\r\n{body}").as_bytes())
+                    .await;
             }
         });
-        Self { url, issuer, _server: server }
+        Self {
+            url,
+            issuer,
+            _server: server,
+        }
     }
 }

@@ -9,7 +9,8 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme,
+    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, ServerConfig,
+    SignatureScheme,
 };
 
 use crate::allowed_peers::AllowedPeers;
@@ -22,9 +23,15 @@ use crate::spiffe::{Role, SpiffeId, application_dns_name};
 /// Server configuration. Resumption is disabled so that every connection presents a currently valid
 /// certificate.
 pub(crate) fn server(identity: &Identity, allowed: AllowedPeers) -> Result<ServerConfig, Error> {
-    let inner = WebPkiClientVerifier::builder_with_provider(identity.roots(), provider()).build()?;
-    let verifier =
-        Arc::new(ClientVerifier { inner, peer_check: PeerCheck { own: identity.name().clone(), allowed } });
+    let inner =
+        WebPkiClientVerifier::builder_with_provider(identity.roots(), provider()).build()?;
+    let verifier = Arc::new(ClientVerifier {
+        inner,
+        peer_check: PeerCheck {
+            own: identity.name().clone(),
+            allowed,
+        },
+    });
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(VERSIONS)?
         .with_client_cert_verifier(verifier)
@@ -41,9 +48,15 @@ pub(crate) fn client(identity: &Identity, allowed: AllowedPeers) -> Result<Clien
 
 /// Client configuration for PostgreSQL, which supports only P-256. Offering another group first costs a round
 /// trip.
-pub(crate) fn database_client(identity: &Identity, allowed: AllowedPeers) -> Result<ClientConfig, Error> {
+pub(crate) fn database_client(
+    identity: &Identity,
+    allowed: AllowedPeers,
+) -> Result<ClientConfig, Error> {
     let groups = vec![rustls::crypto::ring::kx_group::SECP256R1];
-    let provider = CryptoProvider { kx_groups: groups, ..rustls::crypto::ring::default_provider() };
+    let provider = CryptoProvider {
+        kx_groups: groups,
+        ..rustls::crypto::ring::default_provider()
+    };
     client_with(Arc::new(provider), identity, allowed)
 }
 
@@ -52,9 +65,15 @@ fn client_with(
     identity: &Identity,
     allowed: AllowedPeers,
 ) -> Result<ClientConfig, Error> {
-    let inner = WebPkiServerVerifier::builder_with_provider(identity.roots(), provider()).build()?;
-    let verifier =
-        Arc::new(ServerVerifier { inner, peer_check: PeerCheck { own: identity.name().clone(), allowed } });
+    let inner =
+        WebPkiServerVerifier::builder_with_provider(identity.roots(), provider()).build()?;
+    let verifier = Arc::new(ServerVerifier {
+        inner,
+        peer_check: PeerCheck {
+            own: identity.name().clone(),
+            allowed,
+        },
+    });
     let mut config = ClientConfig::builder_with_provider(crypto)
         .with_protocol_versions(VERSIONS)?
         .dangerous() // the custom verifier wraps the default one and only adds a check
@@ -79,7 +98,9 @@ impl PeerCheck {
             None => Ok(()),
             Some(reason) => {
                 tracing::warn!(reason, "TLS peer rejected");
-                Err(rustls::Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure))
+                Err(rustls::Error::InvalidCertificate(
+                    CertificateError::ApplicationVerificationFailure,
+                ))
             }
         }
     }
@@ -102,7 +123,9 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let verified = self.inner.verify_client_cert(certificate, intermediates, now)?;
+        let verified = self
+            .inner
+            .verify_client_cert(certificate, intermediates, now)?;
         self.peer_check.verify(certificate)?;
         Ok(verified)
     }
@@ -113,7 +136,8 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.inner.verify_tls12_signature(message, certificate, signature)
+        self.inner
+            .verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -122,7 +146,8 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.inner.verify_tls13_signature(message, certificate, signature)
+        self.inner
+            .verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -146,13 +171,23 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         // A Pod's address is not known when its application's certificate is issued.
-        let name = CertificateInfo::parse(certificate).map(|info| info.name).ok();
-        let application =
-            name.as_ref().filter(|name| name.role() == Role::Application).and_then(SpiffeId::subject);
-        let own_name = application.and_then(|name| ServerName::try_from(application_dns_name(name)).ok());
+        let name = CertificateInfo::parse(certificate)
+            .map(|info| info.name)
+            .ok();
+        let application = name
+            .as_ref()
+            .filter(|name| name.role() == Role::Application)
+            .and_then(SpiffeId::subject);
+        let own_name =
+            application.and_then(|name| ServerName::try_from(application_dns_name(name)).ok());
         let server_name = own_name.as_ref().unwrap_or(server_name);
-        let verified =
-            self.inner.verify_server_cert(certificate, intermediates, server_name, ocsp_response, now)?;
+        let verified = self.inner.verify_server_cert(
+            certificate,
+            intermediates,
+            server_name,
+            ocsp_response,
+            now,
+        )?;
         self.peer_check.verify(certificate)?;
         Ok(verified)
     }
@@ -163,7 +198,8 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.inner.verify_tls12_signature(message, certificate, signature)
+        self.inner
+            .verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -172,7 +208,8 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.inner.verify_tls13_signature(message, certificate, signature)
+        self.inner
+            .verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

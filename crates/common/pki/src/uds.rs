@@ -30,7 +30,10 @@ fn require_uid(user: u32, stream: UnixStream) -> io::Result<UnixStream> {
     if stream.peer_cred()?.uid() == user {
         return Ok(stream);
     }
-    Err(io::Error::new(io::ErrorKind::PermissionDenied, "the peer runs as another user"))
+    Err(io::Error::new(
+        io::ErrorKind::PermissionDenied,
+        "the peer runs as another user",
+    ))
 }
 
 /// The Unix domain socket that accompanies a TCP listener.
@@ -61,7 +64,10 @@ pub async fn connect_uds(address: SocketAddr) -> io::Result<UnixStream> {
     let mut stream = require_uid(current_uid(), UnixStream::connect(name(address)).await?)?;
     match stream.read_u8().await? {
         GREETING => Ok(stream),
-        _ => Err(io::Error::new(io::ErrorKind::InvalidData, "unexpected greeting on the Unix domain socket")),
+        _ => Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "unexpected greeting on the Unix domain socket",
+        )),
     }
 }
 
@@ -79,7 +85,10 @@ mod tests {
         assert_eq!(unbound.kind(), io::ErrorKind::ConnectionRefused);
 
         let listener = UdsListener::bind(address).unwrap();
-        assert_eq!(UdsListener::bind(address).unwrap_err().kind(), io::ErrorKind::AddrInUse);
+        assert_eq!(
+            UdsListener::bind(address).unwrap_err().kind(),
+            io::ErrorKind::AddrInUse
+        );
         let server = async { accept_uds(listener.accept().await.unwrap()).await.unwrap() };
         let (server, client) = tokio::join!(server, connect_uds(address));
         let (mut server, mut client) = (server, client.unwrap());
@@ -88,7 +97,11 @@ mod tests {
 
         drop(listener);
         let closed = connect_uds(address).await.unwrap_err();
-        assert_eq!(closed.kind(), io::ErrorKind::ConnectionRefused, "the name is released");
+        assert_eq!(
+            closed.kind(),
+            io::ErrorKind::ConnectionRefused,
+            "the name is released"
+        );
     }
 
     #[tokio::test]
@@ -104,7 +117,10 @@ mod tests {
     #[tokio::test]
     async fn rejects_other_users() {
         let (one, other) = UnixStream::pair().unwrap();
-        assert_eq!(require_uid(current_uid() + 1, one).unwrap_err().kind(), io::ErrorKind::PermissionDenied);
+        assert_eq!(
+            require_uid(current_uid() + 1, one).unwrap_err().kind(),
+            io::ErrorKind::PermissionDenied
+        );
         assert!(require_uid(current_uid(), other).is_ok());
     }
 }

@@ -27,7 +27,11 @@ pub fn replace(
     temporary.push(".new");
     // A leftover from a crash may have another owner or be a symbolic link.
     remove_file(temporary.as_ref())?;
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(mode)
+        .open(&temporary)?;
     // Overrides the umask.
     file.set_permissions(Permissions::from_mode(mode))?;
     file.write_all(content)?;
@@ -54,9 +58,10 @@ pub fn write_json<T: Serialize>(path: &Path, value: &T) -> io::Result<()> {
 /// Reads up to 16 MiB of JSON; `None` if the file does not exist.
 pub fn read_json<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     match if_exists(fs::metadata(path))? {
-        Some(meta) if meta.len() > JSON_BYTES_MAX => {
-            Err(io::Error::new(io::ErrorKind::InvalidData, "the file is larger than 16 MiB"))
-        }
+        Some(meta) if meta.len() > JSON_BYTES_MAX => Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "the file is larger than 16 MiB",
+        )),
         Some(_) => Ok(Some(serde_json::from_slice(&fs::read(path)?)?)),
         None => Ok(None),
     }
@@ -103,12 +108,21 @@ pub fn sync_dir(dir: &Path) -> io::Result<()> {
 
 /// The directory that contains `path`; `.` for a bare file name.
 pub fn parent(path: &Path) -> &Path {
-    path.parent().map_or(path, |dir| if dir.as_os_str().is_empty() { Path::new(".") } else { dir })
+    path.parent().map_or(path, |dir| {
+        if dir.as_os_str().is_empty() {
+            Path::new(".")
+        } else {
+            dir
+        }
+    })
 }
 
 /// Creates a directory and its missing ancestors with mode 0700.
 pub fn create_private_dir(path: &Path) -> io::Result<()> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
+    fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(path)
 }
 
 /// Inode, size and modification time of a file, for detecting its replacement.
@@ -119,7 +133,11 @@ impl FileVersion {
     /// The file's current version; `None` if it is inaccessible.
     pub fn of(path: &Path) -> Option<Self> {
         let meta = fs::metadata(path).ok()?;
-        Some(Self(meta.ino(), meta.size(), (meta.mtime(), meta.mtime_nsec())))
+        Some(Self(
+            meta.ino(),
+            meta.size(),
+            (meta.mtime(), meta.mtime_nsec()),
+        ))
     }
 }
 
@@ -135,7 +153,10 @@ mod tests {
         write_durably(&path, b"old", MODE_SECRET).unwrap();
         assert!(!victim.exists());
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, MODE_SECRET);
-        replace(&path, b"new", MODE_SECRET, |_| Err(io::ErrorKind::StorageFull.into())).unwrap_err();
+        replace(&path, b"new", MODE_SECRET, |_| {
+            Err(io::ErrorKind::StorageFull.into())
+        })
+        .unwrap_err();
         assert_eq!(fs::read(&path).unwrap(), b"old");
         assert_eq!(parent(Path::new("key")), Path::new("."));
     }

@@ -86,7 +86,11 @@ pub struct Connection {
 impl Connection {
     /// A connection without extensions.
     pub fn new(stream: impl Stream + 'static) -> Self {
-        Self { stream: Box::new(stream), extensions: Extensions::new(), max_age: None }
+        Self {
+            stream: Box::new(stream),
+            extensions: Extensions::new(),
+            max_age: None,
+        }
     }
 }
 
@@ -105,7 +109,9 @@ impl Listener for TcpListener {
         Ok(Box::pin(async move {
             stream.set_nodelay(true)?;
             let mut connection = Connection::new(stream);
-            connection.extensions.insert(ClientAddr(address.ip().to_canonical()));
+            connection
+                .extensions
+                .insert(ClientAddr(address.ip().to_canonical()));
             Ok(connection)
         }))
     }
@@ -131,13 +137,20 @@ impl Server {
         select_router: impl Fn(&mut Extensions) -> Router + Send + Sync + 'static,
         limits: Limits,
     ) -> Self {
-        Self { select_router: Box::new(select_router), limits, open_connections: Gauge::default() }
+        Self {
+            select_router: Box::new(select_router),
+            limits,
+            open_connections: Gauge::default(),
+        }
     }
 
     /// Counts open connections in `gauge`.
     #[must_use]
     pub fn with_connection_gauge(self, gauge: Gauge) -> Self {
-        Self { open_connections: gauge, ..self }
+        Self {
+            open_connections: gauge,
+            ..self
+        }
     }
 
     /// Serves until `shutdown` resolves, then drains the connections. Dropping the future closes them immediately.
@@ -154,7 +167,9 @@ impl Server {
                 () = &mut shutdown => break,
             };
             match accepted {
-                Ok(handshake) => Arc::clone(&server).spawn(&mut connections, handshake, drain.subscribe()),
+                Ok(handshake) => {
+                    Arc::clone(&server).spawn(&mut connections, handshake, drain.subscribe())
+                }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a connection");
                     sleep(ACCEPT_RETRY).await;
@@ -168,7 +183,12 @@ impl Server {
     }
 
     /// Not generic, so that hyper is instantiated once instead of in every calling crate.
-    fn spawn(self: Arc<Self>, tasks: &mut JoinSet<()>, handshake: Handshake, drain: watch::Receiver<()>) {
+    fn spawn(
+        self: Arc<Self>,
+        tasks: &mut JoinSet<()>,
+        handshake: Handshake,
+        drain: watch::Receiver<()>,
+    ) {
         self.open_connections.inc();
         tasks.spawn(async move {
             if let Err(error) = self.serve_connection(handshake, drain).await {
@@ -177,9 +197,17 @@ impl Server {
         });
     }
 
-    async fn serve_connection(&self, handshake: Handshake, mut drain: watch::Receiver<()>) -> io::Result<()> {
+    async fn serve_connection(
+        &self,
+        handshake: Handshake,
+        mut drain: watch::Receiver<()>,
+    ) -> io::Result<()> {
         let limits = self.limits;
-        let Connection { stream, mut extensions, max_age } = tokio::select! {
+        let Connection {
+            stream,
+            mut extensions,
+            max_age,
+        } = tokio::select! {
             connection = timeout(limits.header_timeout, handshake) => connection??,
             _ = drain.changed() => return Ok(()),
         };
@@ -196,7 +224,10 @@ impl Server {
         http.timer(TokioTimer::new())
             .header_read_timeout(limits.header_timeout)
             .max_buf_size(limits.header_bytes);
-        let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service).with_upgrades());
+        let mut connection = pin!(
+            http.serve_connection(TokioIo::new(stream), service)
+                .with_upgrades()
+        );
         let max_age = max_age.into_iter().chain(limits.max_age).min();
         tokio::select! {
             result = connection.as_mut() => return result.map_err(io::Error::other),
@@ -205,13 +236,23 @@ impl Server {
             _ = drain.changed() => {}
         }
         connection.as_mut().graceful_shutdown();
-        timeout(limits.drain_timeout, connection).await?.map_err(io::Error::other)
+        timeout(limits.drain_timeout, connection)
+            .await?
+            .map_err(io::Error::other)
     }
 }
 
 /// A response with problem details (RFC 9457).
 pub fn problem_response(problem: &Problem) -> Response {
     let status = StatusCode::from_u16(problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let retry_after = problem.retry_after.map(|seconds| [(header::RETRY_AFTER, seconds)]);
-    (status, [(header::CONTENT_TYPE, PROBLEM_MEDIA_TYPE)], retry_after, Json(problem)).into_response()
+    let retry_after = problem
+        .retry_after
+        .map(|seconds| [(header::RETRY_AFTER, seconds)]);
+    (
+        status,
+        [(header::CONTENT_TYPE, PROBLEM_MEDIA_TYPE)],
+        retry_after,
+        Json(problem),
+    )
+        .into_response()
 }

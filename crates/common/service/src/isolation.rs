@@ -8,6 +8,8 @@ const STACK_BYTES: usize = 1 << 30;
 
 /// Runs `work` on a thread with a large stack, and waits for it. Returns `None` if it panics or cannot start.
 pub fn isolated<T: Send>(work: impl FnOnce() -> T + Send) -> Option<T> {
-    let builder = thread::Builder::new().name(THREAD_NAME.to_owned()).stack_size(STACK_BYTES);
+    let builder = thread::Builder::new()
+        .name(THREAD_NAME.to_owned())
+        .stack_size(STACK_BYTES);
     thread::scope(|scope| builder.spawn_scoped(scope, work).ok()?.join().ok())
 }

@@ -10,7 +10,11 @@ use tokio::runtime::{Builder, Handle, Runtime};
 const NAME: &str = "leases";
 
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
-    let runtime = Builder::new_multi_thread().worker_threads(1).thread_name(NAME).enable_all().build();
+    let runtime = Builder::new_multi_thread()
+        .worker_threads(1)
+        .thread_name(NAME)
+        .enable_all()
+        .build();
     runtime.expect("a starting process can create a thread")
 });
 

@@ -45,18 +45,30 @@ impl Write for Stderr {
 
 /// Logs to standard error, filtered by `DUJIANG_LOG`.
 pub fn to_stderr() {
-    init(filter(ENV_FILTER), BoxMakeWriter::new(|| Stderr), io::stderr().is_terminal());
+    init(
+        filter(ENV_FILTER),
+        BoxMakeWriter::new(|| Stderr),
+        io::stderr().is_terminal(),
+    );
 }
 
 /// Logs to standard error, filtered by an environment variable plus a fixed directive such as `span=debug`.
 pub fn to_stderr_with(variable: &str, directive: &str) {
     let filter = filter(variable).add_directive(directive.parse().expect("valid filter directive"));
-    init(filter, BoxMakeWriter::new(|| Stderr), io::stderr().is_terminal());
+    init(
+        filter,
+        BoxMakeWriter::new(|| Stderr),
+        io::stderr().is_terminal(),
+    );
 }
 
 /// Logs events and panics to a file, filtered by `DUJIANG_LOG`.
 pub fn to_file(file: File) {
-    init(filter(ENV_FILTER), BoxMakeWriter::new(Arc::new(file)), false);
+    init(
+        filter(ENV_FILTER),
+        BoxMakeWriter::new(Arc::new(file)),
+        false,
+    );
     panic::set_hook(Box::new(|panic| tracing::error!(%panic, "panic")));
 }
 
@@ -76,14 +88,20 @@ fn filter(variable: &str) -> EnvFilter {
 }
 
 fn init(filter: EnvFilter, writer: BoxMakeWriter, terminal: bool) {
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer).with_ansi(terminal);
+    let log = tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_writer(writer)
+        .with_ansi(terminal);
     // Write errors would be printed to standard error, which is the same file. On a full disk that panics.
     let log = log.log_internal_errors(false);
     // Fails only if logging is already initialized.
     let _ = if terminal {
         log.try_init()
     } else {
-        log.json().flatten_event(true).with_span_list(false).try_init()
+        log.json()
+            .flatten_event(true)
+            .with_span_list(false)
+            .try_init()
     };
 }
 
@@ -103,10 +121,24 @@ mod tests {
             let result = thread::spawn(|| panic!("injected panic")).join();
             unreachable!("the process survived: {result:?}");
         }
-        let args = ["logging::tests::panic_aborts_process", "--exact", "--nocapture"];
-        let output =
-            Command::new(env::current_exe().unwrap()).args(args).env(ENV_CHILD, "1").output().unwrap();
-        assert_eq!(output.status.signal(), Some(Signal::SIGABRT as i32), "{output:?}");
-        assert!(String::from_utf8_lossy(&output.stderr).contains("injected panic"), "{output:?}");
+        let args = [
+            "logging::tests::panic_aborts_process",
+            "--exact",
+            "--nocapture",
+        ];
+        let output = Command::new(env::current_exe().unwrap())
+            .args(args)
+            .env(ENV_CHILD, "1")
+            .output()
+            .unwrap();
+        assert_eq!(
+            output.status.signal(),
+            Some(Signal::SIGABRT as i32),
+            "{output:?}"
+        );
+        assert!(
+            String::from_utf8_lossy(&output.stderr).contains("injected panic"),
+            "{output:?}"
+        );
     }
 }

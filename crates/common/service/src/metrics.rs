@@ -34,17 +34,28 @@ pub struct MetricFamily {
 impl MetricFamily {
     /// A counter. The encoder appends `_total` to the name.
     pub fn counter(name: &'static str, help: &'static str) -> Self {
-        Self { name, help, kind: Kind::Counter, series: Vec::new() }
+        Self {
+            name,
+            help,
+            kind: Kind::Counter,
+            series: Vec::new(),
+        }
     }
 
     /// A gauge.
     pub fn gauge(name: &'static str, help: &'static str) -> Self {
-        Self { kind: Kind::Gauge, ..Self::counter(name, help) }
+        Self {
+            kind: Kind::Gauge,
+            ..Self::counter(name, help)
+        }
     }
 
     /// An untyped metric, whose name is exposed unchanged.
     pub fn untyped(name: &'static str, help: &'static str) -> Self {
-        Self { kind: Kind::Untyped, ..Self::counter(name, help) }
+        Self {
+            kind: Kind::Untyped,
+            ..Self::counter(name, help)
+        }
     }
 
     /// Adds a series.
@@ -112,7 +123,10 @@ mod tests {
     #[test]
     fn encodes_openmetrics() {
         let mut cpu = MetricFamily::counter("node_cpu_seconds", "Seconds");
-        cpu.add(vec![("cpu", "0".to_owned()), ("mode", "user".to_owned())], 1.5);
+        cpu.add(
+            vec![("cpu", "0".to_owned()), ("mode", "user".to_owned())],
+            1.5,
+        );
         let written = encode_text(vec![
             cpu,
             MetricFamily::gauge("node_load1", "Load").with_value(0.25),

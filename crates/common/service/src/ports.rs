@@ -23,8 +23,9 @@ pub fn reserve() -> io::Result<u16> {
 }
 
 fn lock(port: u16) -> io::Result<()> {
-    let lock =
-        UnixDatagram::bind_addr(&net::SocketAddr::from_abstract_name(format!("dujiang-port-{port}"))?)?;
+    let lock = UnixDatagram::bind_addr(&net::SocketAddr::from_abstract_name(format!(
+        "dujiang-port-{port}"
+    ))?)?;
     TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))?;
     UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port))?;
     // The kernel releases the name when the process exits.

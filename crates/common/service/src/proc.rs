@@ -30,8 +30,15 @@ impl Stat {
 
 /// Reads `/proc/PID/stat`.
 pub fn stat(pid: i32) -> io::Result<Stat> {
-    let stat = Process::new(pid).and_then(|process| process.stat()).map_err(io::Error::other)?;
-    Ok(Stat { state: stat.state, parent: stat.ppid, group: stat.pgrp, start_ticks: stat.starttime })
+    let stat = Process::new(pid)
+        .and_then(|process| process.stat())
+        .map_err(io::Error::other)?;
+    Ok(Stat {
+        state: stat.state,
+        parent: stat.ppid,
+        group: stat.pgrp,
+        start_ticks: stat.starttime,
+    })
 }
 
 /// True if the process exists and is not a zombie.
@@ -51,10 +58,16 @@ pub fn pids() -> io::Result<Vec<i32>> {
 /// The live descendants of a process.
 pub fn descendants_of(ancestor: i32) -> io::Result<Vec<i32>> {
     let stats = processes()?.filter_map(|process| process.stat().ok());
-    let mut others: Vec<_> = stats.filter(|stat| !matches!(stat.state, 'Z' | 'X')).collect();
+    let mut others: Vec<_> = stats
+        .filter(|stat| !matches!(stat.state, 'Z' | 'X'))
+        .collect();
     let (mut tree, mut next) = (vec![ancestor], 0);
     while let Some(&parent) = tree.get(next) {
-        tree.extend(others.extract_if(.., |stat| stat.ppid == parent).map(|stat| stat.pid));
+        tree.extend(
+            others
+                .extract_if(.., |stat| stat.ppid == parent)
+                .map(|stat| stat.pid),
+        );
         next += 1;
     }
     Ok(tree.split_off(1))
@@ -62,19 +75,30 @@ pub fn descendants_of(ancestor: i32) -> io::Result<Vec<i32>> {
 
 /// The live processes whose working directory is `dir`. For a data directory, these are all of PostgreSQL's.
 pub fn processes_in(dir: &Path) -> io::Result<Vec<i32>> {
-    let Ok(dir) = fs::canonicalize(dir) else { return Ok(Vec::new()) };
-    let inside = |process: &Process| process.cwd().is_ok_and(|cwd| cwd == dir) && process.is_alive();
-    Ok(processes()?.filter(inside).map(|process| process.pid).collect())
+    let Ok(dir) = fs::canonicalize(dir) else {
+        return Ok(Vec::new());
+    };
+    let inside =
+        |process: &Process| process.cwd().is_ok_and(|cwd| cwd == dir) && process.is_alive();
+    Ok(processes()?
+        .filter(inside)
+        .map(|process| process.pid)
+        .collect())
 }
 
 /// A variable of the process's initial environment.
 pub fn env_var(pid: i32, name: &str) -> Option<OsString> {
-    Process::new(pid).ok()?.environ().ok()?.remove(OsStr::new(name))
+    Process::new(pid)
+        .ok()?
+        .environ()
+        .ok()?
+        .remove(OsStr::new(name))
 }
 
 /// True if the process was started with this `KEY=VALUE` in its environment.
 pub fn has_env(pid: i32, pair: &str) -> bool {
-    pair.split_once('=').is_some_and(|(name, value)| env_var(pid, name).is_some_and(|actual| actual == value))
+    pair.split_once('=')
+        .is_some_and(|(name, value)| env_var(pid, name).is_some_and(|actual| actual == value))
 }
 
 /// The process's working directory.
@@ -84,7 +108,9 @@ pub fn cwd(pid: i32) -> Option<PathBuf> {
 
 /// The process's arguments, including the program.
 pub fn cmdline(pid: i32) -> Vec<String> {
-    Process::new(pid).and_then(|process| process.cmdline()).unwrap_or_default()
+    Process::new(pid)
+        .and_then(|process| process.cmdline())
+        .unwrap_or_default()
 }
 
 /// The process's name (`comm`).
@@ -94,14 +120,25 @@ pub fn name(pid: i32) -> Option<String> {
 
 /// The TCP addresses on which the process listens.
 pub fn listening_addresses(pid: i32) -> Vec<SocketAddr> {
-    let Ok(process) = Process::new(pid) else { return Vec::new() };
+    let Ok(process) = Process::new(pid) else {
+        return Vec::new();
+    };
     let inodes: Vec<u64> = (process.fd().into_iter().flatten().flatten())
-        .filter_map(|fd| if let FDTarget::Socket(inode) = fd.target { Some(inode) } else { None })
+        .filter_map(|fd| {
+            if let FDTarget::Socket(inode) = fd.target {
+                Some(inode)
+            } else {
+                None
+            }
+        })
         .collect();
     if inodes.is_empty() {
         return Vec::new();
     }
-    let sockets = [process.tcp(), process.tcp6()].into_iter().flatten().flatten();
+    let sockets = [process.tcp(), process.tcp6()]
+        .into_iter()
+        .flatten()
+        .flatten();
     let listening =
         sockets.filter(|socket| socket.state == TcpState::Listen && inodes.contains(&socket.inode));
     listening.map(|socket| socket.local_address).collect()
@@ -109,7 +146,10 @@ pub fn listening_addresses(pid: i32) -> Vec<SocketAddr> {
 
 /// The host name; empty if it cannot be read.
 pub fn hostname() -> String {
-    fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
+    fs::read_to_string("/proc/sys/kernel/hostname")
+        .unwrap_or_default()
+        .trim()
+        .to_owned()
 }
 
 #[cfg(test)]
@@ -121,9 +161,17 @@ mod tests {
         let pid = std::process::id().cast_signed();
         let parent = stat(pid).unwrap().parent;
         assert!(descendants_of(parent).unwrap().contains(&pid));
-        assert!(descendants_of(stat(parent).unwrap().parent).unwrap().contains(&pid));
+        assert!(
+            descendants_of(stat(parent).unwrap().parent)
+                .unwrap()
+                .contains(&pid)
+        );
         assert!(!descendants_of(pid).unwrap().contains(&pid));
-        assert!(processes_in(&std::env::current_dir().unwrap()).unwrap().contains(&pid));
+        assert!(
+            processes_in(&std::env::current_dir().unwrap())
+                .unwrap()
+                .contains(&pid)
+        );
         assert!(processes_in(Path::new("/nonexistent")).unwrap().is_empty());
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         assert!(listening_addresses(pid).contains(&listener.local_addr().unwrap()));

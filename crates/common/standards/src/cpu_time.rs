@@ -13,8 +13,13 @@ pub(crate) struct Usage {
 
 impl Usage {
     pub(crate) fn now() -> Self {
-        let cpu = ClockId::CLOCK_THREAD_CPUTIME_ID.now().expect("Linux has a CPU clock for each thread");
-        Self { at: Instant::now(), cpu: cpu.into() }
+        let cpu = ClockId::CLOCK_THREAD_CPUTIME_ID
+            .now()
+            .expect("Linux has a CPU clock for each thread");
+        Self {
+            at: Instant::now(),
+            cpu: cpu.into(),
+        }
     }
 }
 
@@ -54,7 +59,10 @@ mod tests {
         let usage = Cell::new(Usage::now());
         let attempt = |timeout: Duration| {
             let elapsed = timeout.min(work * threads);
-            usage.set(Usage { at: usage.get().at + elapsed, cpu: usage.get().cpu + elapsed / threads });
+            usage.set(Usage {
+                at: usage.get().at + elapsed,
+                cpu: usage.get().cpu + elapsed / threads,
+            });
             if elapsed < timeout { Ok(()) } else { Err(()) }
         };
         within_cpu_time(LIMIT, || usage.get(), attempt).is_ok()

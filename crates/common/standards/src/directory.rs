@@ -23,10 +23,19 @@ fn read_files(root: &Path, is_selected: impl Fn(&str) -> bool) -> Result<Files, 
     while let Some(dir) = pending.pop() {
         let entries = fs::read_dir(&dir).and_then(Iterator::collect::<Result<Vec<_>, _>>);
         for entry in entries.map_err(|error| format!("cannot list {}: {error}", dir.display()))? {
-            let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
-            let relative = path.strip_prefix(root).unwrap_or(&path).to_string_lossy().into_owned();
+            let (path, name) = (
+                entry.path(),
+                entry.file_name().to_string_lossy().into_owned(),
+            );
+            let relative = path
+                .strip_prefix(root)
+                .unwrap_or(&path)
+                .to_string_lossy()
+                .into_owned();
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                pending.extend((!name.starts_with('.') && !SKIPPED.contains(&name.as_str())).then_some(path));
+                pending.extend(
+                    (!name.starts_with('.') && !SKIPPED.contains(&name.as_str())).then_some(path),
+                );
             } else if is_selected(&relative) {
                 if !path.is_file() {
                     return Err(format!("{} is not a regular file", path.display()));
@@ -35,7 +44,9 @@ fn read_files(root: &Path, is_selected: impl Fn(&str) -> bool) -> Result<Files, 
                 match File::open(&path)
                     .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text))
                 {
-                    Ok(length) if length as u64 <= FILE_BYTES_MAX => drop(files.insert(relative, text)),
+                    Ok(length) if length as u64 <= FILE_BYTES_MAX => {
+                        drop(files.insert(relative, text))
+                    }
                     Ok(_) => return Err(format!("{} exceeds 16 MiB", path.display())),
                     Err(error) => return Err(format!("cannot read {}: {error}", path.display())),
                 }
@@ -59,7 +70,10 @@ pub fn read_standards(dir: &Path) -> Result<BTreeMap<String, StandardSpec>, Stri
             .ok()
             .and_then(|dir| Some(dir.file_name()?.to_str()?.to_owned()))
             .unwrap_or_default();
-        files = files.into_iter().map(|(path, text)| (format!("{id}/{path}"), text)).collect();
+        files = files
+            .into_iter()
+            .map(|(path, text)| (format!("{id}/{path}"), text))
+            .collect();
     }
     let standards = assemble(&files)?;
     if standards.is_empty() {
@@ -71,7 +85,10 @@ pub fn read_standards(dir: &Path) -> Result<BTreeMap<String, StandardSpec>, Stri
 
 /// The standards that the platform ships, at `warn`.
 pub fn built_in() -> BTreeMap<String, StandardSpec> {
-    let files = BUILT_IN.iter().map(|(path, text)| ((*path).to_owned(), (*text).to_owned())).collect();
+    let files = BUILT_IN
+        .iter()
+        .map(|(path, text)| ((*path).to_owned(), (*text).to_owned()))
+        .collect();
     let mut standards = assemble(&files).expect("a test reads the built-in standards");
     for standard in standards.values_mut() {
         standard.enforcement = Enforcement::Warn;
@@ -85,8 +102,11 @@ fn assemble(files: &Files) -> Result<BTreeMap<String, StandardSpec>, String> {
         if standards.contains_key(id) {
             continue;
         }
-        let file =
-            |name: &str| files.get(&format!("{id}/{name}")).ok_or_else(|| format!("{id}/{name} is missing"));
+        let file = |name: &str| {
+            files
+                .get(&format!("{id}/{name}"))
+                .ok_or_else(|| format!("{id}/{name} is missing"))
+        };
         let mut spec: StandardSpec = serde_saphyr::from_str(file(METADATA_FILE)?)
             .map_err(|error| format!("{id}/{METADATA_FILE}: {error}"))?;
         spec.rule.clone_from(file("rule.rego")?);

@@ -23,7 +23,10 @@ pub fn test_examples(id: &str, standard: &StandardSpec, is_tenants: bool) -> Vec
     let rulebook = if is_tenants {
         Rulebook::of_tenant(only)
     } else {
-        Rulebook { standards: only, ..Rulebook::default() }
+        Rulebook {
+            standards: only,
+            ..Rulebook::default()
+        }
     };
     let run = |(name, text): (&String, &String)| {
         let kind = match standard.scope.as_str() {
@@ -43,7 +46,10 @@ pub fn test_examples(id: &str, standard: &StandardSpec, is_tenants: bool) -> Vec
             previous_openapi,
             ..SourceOptions::default()
         };
-        let report = rulebook.check(&subjects_of_file(kind, name, text, &options), Timestamp::UNIX_EPOCH);
+        let report = rulebook.check(
+            &subjects_of_file(kind, name, text, &options),
+            Timestamp::UNIX_EPOCH,
+        );
         let cause = match (
             report.findings.iter().find(|it| it.is_error),
             report.findings.first(),

@@ -16,8 +16,11 @@ use crate::subject::{RESOURCE_KINDS, Source, Subject};
 
 static KINDS: LazyLock<Registry> = LazyLock::new(dujiang_iaas::kinds::registry);
 /// The lists of a platform manifest, with the kind of their entries.
-const MANIFEST_LISTS: [(&str, Option<&str>); 3] =
-    [("applications", Some("Application")), ("units", Some("Unit")), ("resources", None)];
+const MANIFEST_LISTS: [(&str, Option<&str>); 3] = [
+    ("applications", Some("Application")),
+    ("units", Some("Unit")),
+    ("resources", None),
+];
 
 /// What the files themselves do not say.
 #[derive(Debug, Clone, Default)]
@@ -59,15 +62,24 @@ impl FileKind {
 }
 
 /// The subjects of all files that have any, by path.
-pub fn subjects_of_files(files: &BTreeMap<String, String>, options: &SourceOptions) -> Vec<Subject> {
-    let project = files.get(PROJECT_FILE).and_then(|text| Project::parse(text).ok());
+pub fn subjects_of_files(
+    files: &BTreeMap<String, String>,
+    options: &SourceOptions,
+) -> Vec<Subject> {
+    let project = files
+        .get(PROJECT_FILE)
+        .and_then(|text| Project::parse(text).ok());
     let options = SourceOptions {
-        name: options.name.clone().or_else(|| Some(project.as_ref()?.name.to_string())),
+        name: options
+            .name
+            .clone()
+            .or_else(|| Some(project.as_ref()?.name.to_string())),
         environment: options.environment.clone().or_else(|| project?.environment),
         ..options.clone()
     };
-    let subjects =
-        |(path, text): (&String, &String)| Some(subjects_of_file(FileKind::of(path)?, path, text, &options));
+    let subjects = |(path, text): (&String, &String)| {
+        Some(subjects_of_file(FileKind::of(path)?, path, text, &options))
+    };
     files.iter().filter_map(subjects).flatten().collect()
 }
 
@@ -77,39 +89,72 @@ pub(crate) fn subjects_of_file(
     text: &str,
     options: &SourceOptions,
 ) -> Vec<Subject> {
-    let (name, text) = (options.name.as_deref().unwrap_or_default(), text.trim_start_matches('\u{feff}'));
-    let source = |is_flat| Source { text: Arc::from(text), document: 0, prefix: String::new(), is_flat };
+    let (name, text) = (
+        options.name.as_deref().unwrap_or_default(),
+        text.trim_start_matches('\u{feff}'),
+    );
+    let source = |is_flat| Source {
+        text: Arc::from(text),
+        document: 0,
+        prefix: String::new(),
+        is_flat,
+    };
     let parsed = match kind {
         FileKind::Project => project(text, options.name.as_deref(), &source(true)),
-        FileKind::Migration => {
-            Ok(vec![Subject::migration(name, &Migration { version: 0, sql: text.to_owned() })])
-        }
+        FileKind::Migration => Ok(vec![Subject::migration(
+            name,
+            &Migration {
+                version: 0,
+                sql: text.to_owned(),
+            },
+        )]),
         FileKind::OpenApi => document(text).map(|current| {
-            let previous = options.previous_openapi.as_deref().and_then(|text| document(text).ok());
+            let previous = options
+                .previous_openapi
+                .as_deref()
+                .and_then(|text| document(text).ok());
             vec![Subject {
                 source: Some(source(false)),
                 ..Subject::openapi(name, &current, previous.as_ref())
             }]
         }),
         FileKind::Sbom => sbom(text).map(|facts| {
-            vec![Subject { source: Some(source(false)), ..Subject::new("Sbom", name, Ok(facts)) }]
+            vec![Subject {
+                source: Some(source(false)),
+                ..Subject::new("Sbom", name, Ok(facts))
+            }]
         }),
         FileKind::Yaml => resources(&source(false)),
     };
     let mut subjects = parsed.unwrap_or_else(|error| vec![Subject::new("File", name, Err(error))]);
     for subject in &mut subjects {
-        let label =
-            subject.facts.as_ref().ok().and_then(|facts| Some(facts["labels"]["zone"].as_str()?.to_owned()));
-        subject.zone = label.or_else(|| options.zone.clone()).unwrap_or_else(|| subject.zone.clone());
-        (subject.file, subject.owner_scope) =
-            (Some(path.to_owned()), options.environment.clone().unwrap_or_default());
+        let label = subject
+            .facts
+            .as_ref()
+            .ok()
+            .and_then(|facts| Some(facts["labels"]["zone"].as_str()?.to_owned()));
+        subject.zone = label
+            .or_else(|| options.zone.clone())
+            .unwrap_or_else(|| subject.zone.clone());
+        (subject.file, subject.owner_scope) = (
+            Some(path.to_owned()),
+            options.environment.clone().unwrap_or_default(),
+        );
     }
     subjects
 }
 
 fn yaml_error(error: &serde_saphyr::Error) -> InputError {
-    let line = error.location().and_then(|it| usize::try_from(it.line()).ok());
-    (line, format!("invalid YAML: {}", error.to_string().lines().next().unwrap_or_default()))
+    let line = error
+        .location()
+        .and_then(|it| usize::try_from(it.line()).ok());
+    (
+        line,
+        format!(
+            "invalid YAML: {}",
+            error.to_string().lines().next().unwrap_or_default()
+        ),
+    )
 }
 
 /// Parses JSON or YAML.
@@ -122,9 +167,15 @@ pub(crate) fn document(text: &str) -> Result<Value, InputError> {
 }
 
 /// Applies the API's defaults, so that rules see what admission would.
-fn resource(kind: &str, name: &str, input: &Value, source: &Source) -> Result<Vec<Subject>, InputError> {
-    let Some(kind) =
-        KINDS.find(kind).filter(|it| RESOURCE_KINDS.iter().any(|(kind, _)| *kind == it.info.kind))
+fn resource(
+    kind: &str,
+    name: &str,
+    input: &Value,
+    source: &Source,
+) -> Result<Vec<Subject>, InputError> {
+    let Some(kind) = KINDS
+        .find(kind)
+        .filter(|it| RESOURCE_KINDS.iter().any(|(kind, _)| *kind == it.info.kind))
     else {
         return Ok(Vec::new());
     };
@@ -132,9 +183,19 @@ fn resource(kind: &str, name: &str, input: &Value, source: &Source) -> Result<Ve
         .decode(name, input, None, Timestamp::UNIX_EPOCH)
         .map_err(|error| (None, format!("{name}: {error}")))?;
     let mut subjects = Subject::of_resource(&document, None);
-    for subject in subjects.iter_mut().filter(|subject| subject.kind != "Migration") {
-        let prefix = if subject.kind == "OpenApi" { "spec.openapi" } else { &source.prefix };
-        subject.source = Some(Source { prefix: prefix.to_owned(), ..source.clone() });
+    for subject in subjects
+        .iter_mut()
+        .filter(|subject| subject.kind != "Migration")
+    {
+        let prefix = if subject.kind == "OpenApi" {
+            "spec.openapi"
+        } else {
+            &source.prefix
+        };
+        subject.source = Some(Source {
+            prefix: prefix.to_owned(),
+            ..source.clone()
+        });
     }
     Ok(subjects)
 }
@@ -142,23 +203,36 @@ fn resource(kind: &str, name: &str, input: &Value, source: &Source) -> Result<Ve
 fn project(text: &str, name: Option<&str>, source: &Source) -> Result<Vec<Subject>, InputError> {
     let project = Project::parse(text)?;
     let spec = with_fields(initial_spec(0, &[]), &project.fields(&project.template()));
-    resource(ApplicationSpec::KIND, name.unwrap_or(project.name.as_str()), &json!({"spec": spec}), source)
+    resource(
+        ApplicationSpec::KIND,
+        name.unwrap_or(project.name.as_str()),
+        &json!({"spec": spec}),
+        source,
+    )
 }
 
 /// Other YAML files, such as templates, are none of the platform's business.
 fn resources(source: &Source) -> Result<Vec<Subject>, InputError> {
     let is_marker = |line: &str| {
         let kind = line.strip_prefix("kind:").map(str::trim);
-        line.starts_with("platform:") || RESOURCE_KINDS.iter().any(|(known, _)| Some(*known) == kind)
+        line.starts_with("platform:")
+            || RESOURCE_KINDS.iter().any(|(known, _)| Some(*known) == kind)
     };
     if !source.text.lines().any(is_marker) {
         return Ok(Vec::new());
     }
-    let (documents, mut subjects): (Vec<Value>, _) =
-        (serde_saphyr::from_multiple(&source.text).map_err(|error| yaml_error(&error))?, Vec::new());
+    let (documents, mut subjects): (Vec<Value>, _) = (
+        serde_saphyr::from_multiple(&source.text).map_err(|error| yaml_error(&error))?,
+        Vec::new(),
+    );
     for (index, document) in documents.iter().enumerate() {
-        let source = Source { document: index, ..source.clone() };
-        let is_own = document["apiVersion"].as_str().is_none_or(|version| version.starts_with("dujiang/"));
+        let source = Source {
+            document: index,
+            ..source.clone()
+        };
+        let is_own = document["apiVersion"]
+            .as_str()
+            .is_none_or(|version| version.starts_with("dujiang/"));
         if let Some(kind) = document["kind"].as_str().filter(|_| is_own) {
             subjects.extend(resource(
                 kind,
@@ -174,11 +248,19 @@ fn resources(source: &Source) -> Result<Vec<Subject>, InputError> {
 }
 
 fn manifest(root: &Value, source: &Source) -> Result<Vec<Subject>, InputError> {
-    let list = |value: &Value| value.as_array().cloned().unwrap_or_default().into_iter().enumerate();
+    let list = |value: &Value| {
+        value
+            .as_array()
+            .cloned()
+            .unwrap_or_default()
+            .into_iter()
+            .enumerate()
+    };
     let mut entries = Vec::new();
     for (field, kind) in MANIFEST_LISTS {
         entries.extend(
-            list(&root[field]).map(|(index, entry)| (format!("{field}[{index}]"), kind, entry, None)),
+            list(&root[field])
+                .map(|(index, entry)| (format!("{field}[{index}]"), kind, entry, None)),
         );
     }
     for (outer, region) in list(&root["regions"]) {
@@ -194,20 +276,29 @@ fn manifest(root: &Value, source: &Source) -> Result<Vec<Subject>, InputError> {
     }
     let mut subjects = Vec::new();
     for (prefix, kind, entry, region) in entries {
-        let Value::Object(mut spec) = entry else { return Err((None, format!("{prefix} is not a mapping"))) };
+        let Value::Object(mut spec) = entry else {
+            return Err((None, format!("{prefix} is not a mapping")));
+        };
         let [name, own_kind, _] =
             ["name", "kind", "launcher"].map(|field| spec.remove(field).unwrap_or_default());
         spec.extend(region.map(|region| ("region".to_owned(), region)));
         for field in ["args", "env", "slots"] {
-            spec.entry(field).and_modify(|value| *value = stringify_numbers(value.take()));
+            spec.entry(field)
+                .and_modify(|value| *value = stringify_numbers(value.take()));
         }
-        let (kind, name) =
-            (kind.or(own_kind.as_str()).unwrap_or_default(), name.as_str().unwrap_or_default());
+        let (kind, name) = (
+            kind.or(own_kind.as_str()).unwrap_or_default(),
+            name.as_str().unwrap_or_default(),
+        );
         subjects.extend(resource(
             kind,
             name,
             &json!({"spec": spec}),
-            &Source { prefix, is_flat: true, ..source.clone() },
+            &Source {
+                prefix,
+                is_flat: true,
+                ..source.clone()
+            },
         )?);
     }
     Ok(subjects)
@@ -221,15 +312,24 @@ fn sbom(text: &str) -> Result<Value, InputError> {
     }
     let (mut pending, mut components) = (vec![(String::new(), &document)], Vec::new());
     while let Some((parent, holder)) = pending.pop() {
-        for (index, component) in holder["components"].as_array().into_iter().flatten().enumerate() {
+        for (index, component) in holder["components"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .enumerate()
+        {
             let (path, text) = (format!("{parent}components[{index}]"), |field: &str| {
                 component[field].as_str().unwrap_or_default()
             });
             let declared = component["licenses"].as_array().into_iter().flatten();
             let expressions = declared.filter_map(|it| {
-                [&it["expression"], &it["license"]["id"], &it["license"]["name"]]
-                    .into_iter()
-                    .find_map(Value::as_str)
+                [
+                    &it["expression"],
+                    &it["license"]["id"],
+                    &it["license"]["name"],
+                ]
+                .into_iter()
+                .find_map(Value::as_str)
             });
             let alternatives = |term: &str| -> Vec<String> {
                 term.split(" OR ")
@@ -237,8 +337,10 @@ fn sbom(text: &str) -> Result<Value, InputError> {
                     .map(|it| it.trim_matches(['(', ')', ' ']).to_owned())
                     .collect()
             };
-            let licenses: Vec<_> =
-                expressions.flat_map(|expression| expression.split(" AND ")).map(alternatives).collect();
+            let licenses: Vec<_> = expressions
+                .flat_map(|expression| expression.split(" AND "))
+                .map(alternatives)
+                .collect();
             components.push(json!({"path": path, "type": text("type"), "name": text("name"), "version": text("version"), "licenses": licenses}));
             pending.push((format!("{path}."), component));
         }

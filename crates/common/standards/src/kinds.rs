@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use dujiang_api::platform::Empty;
 use dujiang_api::validation::join;
-use dujiang_api::{AccessClass, FieldErrors, Kind, Object, Reference, Registry, ResourceSet, tenancy};
+use dujiang_api::{
+    AccessClass, FieldErrors, Kind, Object, Reference, Registry, ResourceSet, tenancy,
+};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -96,7 +98,9 @@ pub enum Category {
 }
 
 /// The effect of a violation.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum Enforcement {
     /// Only the scan reports it.
@@ -117,7 +121,12 @@ impl StandardSpec {
 
     /// The errors that do not depend on a stored version. The examples are not run.
     pub(crate) fn validate_content(&self, errors: &mut FieldErrors) {
-        let scopes = || RESOURCE_KINDS.iter().map(|(kind, _)| *kind).chain(SOURCE_KINDS);
+        let scopes = || {
+            RESOURCE_KINDS
+                .iter()
+                .map(|(kind, _)| *kind)
+                .chain(SOURCE_KINDS)
+        };
         errors.require(
             scopes().any(|it| it == self.scope),
             "spec.scope",
@@ -129,24 +138,36 @@ impl StandardSpec {
             "spec.zones",
             "must be among dev-test, dmz and internal",
         );
-        for (field, text) in
-            [("spec.title", &self.title), ("spec.rationale", &self.rationale), ("spec.remedy", &self.remedy)]
-        {
+        for (field, text) in [
+            ("spec.title", &self.title),
+            ("spec.rationale", &self.rationale),
+            ("spec.remedy", &self.remedy),
+        ] {
             errors.require(
                 !text.en.is_empty() && !text.zh.is_empty(),
                 field,
                 "needs an English and a Chinese text",
             );
         }
-        errors.require(self.rule.len() <= RULE_BYTES_MAX, "spec.rule", "exceeds 8 KiB");
+        errors.require(
+            self.rule.len() <= RULE_BYTES_MAX,
+            "spec.rule",
+            "exceeds 8 KiB",
+        );
         errors.require(
             serde_json::json!(self).to_string().len() <= STANDARD_BYTES_MAX,
             "spec",
             "exceeds 32 KiB",
         );
-        let count = |prefix| self.examples.keys().filter(|name| name.starts_with(prefix)).count();
+        let count = |prefix| {
+            self.examples
+                .keys()
+                .filter(|name| name.starts_with(prefix))
+                .count()
+        };
         let (passing, failing, all) = (count("pass"), count("fail"), self.examples.len());
-        let message = format!("needs 2 to {EXAMPLES_MAX} files, some named pass* and the others fail*");
+        let message =
+            format!("needs 2 to {EXAMPLES_MAX} files, some named pass* and the others fail*");
         errors.require(
             passing > 0 && failing > 0 && passing + failing == all && all <= EXAMPLES_MAX,
             "spec.examples",
@@ -162,10 +183,17 @@ impl StandardSpec {
             "spec.version",
             "must increase, because the rule has changed",
         );
-        let message = match (old.filter(|_| !is_new_rule).map(|old| old.enforcement), self.enforcement) {
-            (None, Enforcement::Warn | Enforcement::Enforce) => "a new or changed rule starts at audit",
+        let message = match (
+            old.filter(|_| !is_new_rule).map(|old| old.enforcement),
+            self.enforcement,
+        ) {
+            (None, Enforcement::Warn | Enforcement::Enforce) => {
+                "a new or changed rule starts at audit"
+            }
             (Some(Enforcement::Audit), Enforcement::Enforce) => "goes from audit to warn first",
-            (_, Enforcement::Enforce) if self.level == Level::May => "the level `may` cannot be enforced",
+            (_, Enforcement::Enforce) if self.level == Level::May => {
+                "the level `may` cannot be enforced"
+            }
             _ => return,
         };
         errors.add("spec.enforcement", message);
@@ -192,7 +220,12 @@ impl Kind for StandardSpec {
         Empty {}
     }
 
-    fn validate(new: &Object<Self>, old: Option<&Object<Self>>, _: &ResourceSet, errors: &mut FieldErrors) {
+    fn validate(
+        new: &Object<Self>,
+        old: Option<&Object<Self>>,
+        _: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
         new.spec.validate_change(old.map(|old| &old.spec), errors);
     }
 }
@@ -207,8 +240,13 @@ impl Kind for TenantStandardSpec {
     const KIND: &'static str = "TenantStandard";
     const PLURAL: &'static str = "tenantstandards";
     const COLUMNS: &'static [(&'static str, &'static str)] = COLUMNS;
-    const RELATED: &'static [&'static str] =
-        &["tenants", "projects", "environments", Self::PLURAL, StandardSpec::PLURAL];
+    const RELATED: &'static [&'static str] = &[
+        "tenants",
+        "projects",
+        "environments",
+        Self::PLURAL,
+        StandardSpec::PLURAL,
+    ];
     const ACCESS: AccessClass = AccessClass::TenantPolicy;
     const DELETABLE_IF_CORRUPT: bool = true;
 
@@ -222,7 +260,9 @@ impl Kind for TenantStandardSpec {
         others: &ResourceSet,
         errors: &mut FieldErrors,
     ) {
-        new.spec.0.validate_change(old.map(|old| &old.spec.0), errors);
+        new.spec
+            .0
+            .validate_change(old.map(|old| &old.spec.0), errors);
         let is_unique = tenancy::parent(new.name()).is_some()
             && others.document(StandardSpec::KIND, new.name()).is_none();
         errors.require(
@@ -240,9 +280,16 @@ impl Kind for TenantStandardSpec {
     fn references(standard: &Object<Self>) -> Vec<Reference> {
         let reference = |scope: &str| {
             let kind = ["Tenant", "Project", "Environment"].get(scope.matches('-').count())?;
-            Some(Reference { field: "metadata.name", kind, name: scope.to_owned() })
+            Some(Reference {
+                field: "metadata.name",
+                kind,
+                name: scope.to_owned(),
+            })
         };
-        tenancy::parent(standard.name()).and_then(reference).into_iter().collect()
+        tenancy::parent(standard.name())
+            .and_then(reference)
+            .into_iter()
+            .collect()
     }
 }
 
@@ -298,7 +345,11 @@ impl Kind for WaiverSpec {
         let exists = [StandardSpec::KIND, TenantStandardSpec::KIND]
             .iter()
             .any(|kind| others.document(kind, &new.spec.standard).is_some());
-        errors.require(exists, "spec.standard", "does not exist; see `dujiang get standards`");
+        errors.require(
+            exists,
+            "spec.standard",
+            "does not exist; see `dujiang get standards`",
+        );
         errors.length("spec.subjects", new.spec.subjects.len(), 1..=32);
         errors.require(
             (1..=1_024).contains(&new.spec.reason.trim().len()),

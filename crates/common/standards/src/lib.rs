@@ -23,8 +23,8 @@ pub use directory::{Files, built_in, read_project, read_standards};
 pub use examples::test_examples;
 pub use files::{SourceOptions, subjects_of_files};
 pub use kinds::{
-    Category, Enforcement, Level, LocalizedText, StandardSpec, TenantStandardSpec, WaiverSpec, WaiverStatus,
-    register,
+    Category, Enforcement, Level, LocalizedText, StandardSpec, TenantStandardSpec, WaiverSpec,
+    WaiverStatus, register,
 };
 pub use rulebook::{Finding, Report, Rulebook};
 pub use sandbox::serve_sandbox;

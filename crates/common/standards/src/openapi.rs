@@ -33,10 +33,15 @@ fn items(value: &Value) -> impl Iterator<Item = &Value> {
 impl<'a> Reader<'a> {
     fn resolve(&self, mut value: &'a Value) -> Result<&'a Value, String> {
         for _ in 0..DEPTH_MAX {
-            let Some(reference) = value["$ref"].as_str() else { return Ok(value) };
-            let target = reference.strip_prefix('#').and_then(|pointer| self.document.pointer(pointer));
-            value = target
-                .ok_or_else(|| format!("the reference {reference} does not lead into this document"))?;
+            let Some(reference) = value["$ref"].as_str() else {
+                return Ok(value);
+            };
+            let target = reference
+                .strip_prefix('#')
+                .and_then(|pointer| self.document.pointer(pointer));
+            value = target.ok_or_else(|| {
+                format!("the reference {reference} does not lead into this document")
+            })?;
         }
         Err("a reference leads to itself".to_owned())
     }
@@ -91,14 +96,23 @@ impl<'a> Reader<'a> {
     }
 
     fn operation(&mut self, (url, item): (&str, &'a Value), method: &str) -> Result<Value, String> {
-        let (operation, mut request, mut response) = (&item[method], BTreeMap::new(), BTreeMap::new());
+        let (operation, mut request, mut response) =
+            (&item[method], BTreeMap::new(), BTreeMap::new());
         for parameter in items(&item["parameters"]).chain(items(&operation["parameters"])) {
             let parameter = self.resolve(parameter)?;
-            let [place, name] = ["in", "name"].map(|field| parameter[field].as_str().unwrap_or_default());
-            let name = if place == "header" { name.to_lowercase() } else { name.to_owned() };
+            let [place, name] =
+                ["in", "name"].map(|field| parameter[field].as_str().unwrap_or_default());
+            let name = if place == "header" {
+                name.to_lowercase()
+            } else {
+                name.to_owned()
+            };
             let field = Field {
                 is_required: parameter["required"] == true,
-                kind: parameter["schema"]["type"].as_str().unwrap_or_default().to_owned(),
+                kind: parameter["schema"]["type"]
+                    .as_str()
+                    .unwrap_or_default()
+                    .to_owned(),
             };
             request.extend((place != "path").then(|| (format!("{place}.{name}"), field)));
         }
@@ -108,13 +122,19 @@ impl<'a> Reader<'a> {
             if status.starts_with('2') {
                 self.body(body, "body", &mut response)?;
             } else if !status.starts_with(['1', '3']) {
-                error_media_types
-                    .extend(entries(&self.resolve(body)?["content"]).map(|(media_type, _)| media_type));
+                error_media_types.extend(
+                    entries(&self.resolve(body)?["content"]).map(|(media_type, _)| media_type),
+                );
             }
         }
-        let security = operation.get("security").unwrap_or(&self.document["security"]);
+        let security = operation
+            .get("security")
+            .unwrap_or(&self.document["security"]);
         let types = |fields: &BTreeMap<String, Field>| -> Value {
-            fields.iter().map(|(path, it)| (path.clone(), it.kind.clone())).collect()
+            fields
+                .iter()
+                .map(|(path, it)| (path.clone(), it.kind.clone()))
+                .collect()
         };
         Ok(json!({
             "name": format!("{} {url}", method.to_uppercase()), "method": method, "url": url, "path": format!("paths.{url}.{method}"),
@@ -128,18 +148,31 @@ impl<'a> Reader<'a> {
 
 /// The operations by method and path, in which the names of parameters are left out.
 fn operations(document: &Value) -> Result<BTreeMap<String, Value>, String> {
-    if !document["openapi"].as_str().is_some_and(|version| version.starts_with("3.")) {
+    if !document["openapi"]
+        .as_str()
+        .is_some_and(|version| version.starts_with("3."))
+    {
         return Err("it is not an OpenAPI 3 document".to_owned());
     }
-    let (mut reader, mut operations) =
-        (Reader { document, visited: 0, enclosing: Vec::new() }, BTreeMap::new());
+    let (mut reader, mut operations) = (
+        Reader {
+            document,
+            visited: 0,
+            enclosing: Vec::new(),
+        },
+        BTreeMap::new(),
+    );
     for (url, item) in entries(&document["paths"]) {
-        let pattern: Vec<&str> =
-            url.split('/').map(|part| if part.starts_with('{') { "{}" } else { part }).collect();
+        let pattern: Vec<&str> = url
+            .split('/')
+            .map(|part| if part.starts_with('{') { "{}" } else { part })
+            .collect();
         let item = reader.resolve(item)?;
         for method in METHODS.iter().filter(|method| item[**method].is_object()) {
-            operations
-                .insert(format!("{method} {}", pattern.join("/")), reader.operation((url, item), method)?);
+            operations.insert(
+                format!("{method} {}", pattern.join("/")),
+                reader.operation((url, item), method)?,
+            );
         }
     }
     Ok(operations)
@@ -148,6 +181,8 @@ fn operations(document: &Value) -> Result<BTreeMap<String, Value>, String> {
 /// The facts of a document. `previous` is the version that consumers use.
 pub(crate) fn facts(document: &Value, previous: Option<&Value>) -> Result<Value, String> {
     // An invalid previous version must not block its own repair.
-    let previous = previous.and_then(|previous| operations(previous).ok()).unwrap_or_default();
+    let previous = previous
+        .and_then(|previous| operations(previous).ok())
+        .unwrap_or_default();
     Ok(json!({"operations": operations(document)?, "previous": previous}))
 }

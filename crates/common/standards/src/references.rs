@@ -10,7 +10,13 @@ use serde_json::Value;
 /// The step of a path that stands for every element of a collection.
 const EACH: &str = "*";
 /// Built-in functions that allocate without bound, write output, or yield floating-point numbers.
-const FORBIDDEN: [&str; 5] = ["numbers.range", "numbers.range_step", "print", "to_number", "units.parse"];
+const FORBIDDEN: [&str; 5] = [
+    "numbers.range",
+    "numbers.range_step",
+    "print",
+    "to_number",
+    "units.parse",
+];
 
 /// A path from the root of the input.
 pub(crate) type FieldPath = Vec<String>;
@@ -48,20 +54,31 @@ pub(crate) fn required_fields(rule: &str) -> Result<BTreeSet<FieldPath>, String>
         if FORBIDDEN.contains(token)
             || token.starts_with(|it: char| it.is_ascii_digit()) && token.contains('.')
         {
-            return Err(format!("`{token}` is not allowed in a rule; amounts are integers of minor units"));
+            return Err(format!(
+                "`{token}` is not allowed in a rule; amounts are integers of minor units"
+            ));
         }
         depth = (depth + usize::from(*token == "{")).saturating_sub(usize::from(*token == "}"));
         if depth == 0 && *token == "}" {
             variables = root();
         }
         let mut steps = token.split('.');
-        let Some(base) = steps.next().and_then(|name| variables.get(name)) else { continue };
-        let path: FieldPath = base.iter().cloned().chain(steps.map(str::to_owned)).collect();
-        let is_whole =
-            tokens.get(index + 1).is_none_or(|next| !matches!(*next, "[" | "=" | "!" | "<" | ">" | "in"));
+        let Some(base) = steps.next().and_then(|name| variables.get(name)) else {
+            continue;
+        };
+        let path: FieldPath = base
+            .iter()
+            .cloned()
+            .chain(steps.map(str::to_owned))
+            .collect();
+        let is_whole = tokens
+            .get(index + 1)
+            .is_none_or(|next| !matches!(*next, "[" | "=" | "!" | "<" | ">" | "in"));
         match tokens[..index] {
             [.., "not"] => continue,
-            [.., "some" | "every", name, "in"] | [.., "some" | "every", _, ",", name, "in"] if is_whole => {
+            [.., "some" | "every", name, "in"] | [.., "some" | "every", _, ",", name, "in"]
+                if is_whole =>
+            {
                 variables.insert(name, [&path[..], &[EACH.to_owned()]].concat());
             }
             [.., name, ":", "="] if is_whole => drop(variables.insert(name, path.clone())),

@@ -45,7 +45,10 @@ fn one_line(error: impl std::fmt::Display) -> String {
         .lines()
         .map(str::trim)
         .filter(|line| !line.is_empty() && !line.split(' ').take(2).any(|word| word == "|"));
-    lines.map(|line| line.trim_start_matches("--> ")).collect::<Vec<_>>().join(" ")
+    lines
+        .map(|line| line.trim_start_matches("--> "))
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 impl Rule {
@@ -55,14 +58,22 @@ impl Rule {
         }
         let (required, mut engine) = (required_fields(text)?, Engine::new());
         engine.set_strict_builtin_errors(true);
-        let package = engine.add_policy("rule.rego".to_owned(), text.to_owned()).map_err(one_line)?;
+        let package = engine
+            .add_policy("rule.rego".to_owned(), text.to_owned())
+            .map_err(one_line)?;
         if package != PACKAGE {
             return Err(format!(
                 "the package must be `standard`, not `{}`",
                 package.trim_start_matches("data.")
             ));
         }
-        let (rule, mut cache) = (Arc::new(Self { engine: Mutex::new(engine), required }), lock(&CACHE));
+        let (rule, mut cache) = (
+            Arc::new(Self {
+                engine: Mutex::new(engine),
+                required,
+            }),
+            lock(&CACHE),
+        );
         if cache.len() >= CACHED_MAX {
             cache.clear();
         }
@@ -78,13 +89,18 @@ impl Rule {
         limit: Duration,
     ) -> Result<Vec<Violation>, String> {
         if let Some(path) = self.required.iter().find(|path| !exists(input, path)) {
-            return Err(format!("the input lacks {}, which the rule examines", path.join(".")));
+            return Err(format!(
+                "the input lacks {}, which the rule examines",
+                path.join(".")
+            ));
         }
         let mut engine = lock(&self.engine);
         engine.set_input(converted.clone());
         let result = within_cpu_time(limit, Usage::now, |limit| {
-            engine
-                .set_execution_timer_config(ExecutionTimerConfig { limit, check_interval: NonZeroU32::MIN });
+            engine.set_execution_timer_config(ExecutionTimerConfig {
+                limit,
+                check_interval: NonZeroU32::MIN,
+            });
             engine.eval_rule(VIOLATIONS.to_owned()).map_err(one_line)
         })?;
 

@@ -83,7 +83,11 @@ impl Finding {
 
     /// Whether it stops a release: its standard is enforced, or is at `warn` and could not be evaluated.
     pub fn is_blocking(&self) -> bool {
-        self.reaches(if self.is_error { Enforcement::Warn } else { Enforcement::Enforce })
+        self.reaches(if self.is_error {
+            Enforcement::Warn
+        } else {
+            Enforcement::Enforce
+        })
     }
 
     /// Whether both describe the same problem, wherever it is in the file.
@@ -119,13 +123,21 @@ pub struct Report {
 impl Rulebook {
     /// Only these standards of a tenant.
     pub fn of_tenant(tenant_standards: BTreeMap<String, StandardSpec>) -> Self {
-        Self { tenant_standards, is_partial: true, ..Self::default() }
+        Self {
+            tenant_standards,
+            is_partial: true,
+            ..Self::default()
+        }
     }
 
     /// Checks subjects. It blocks, and never panics. Without any of the group's standards, the result is an error.
     pub fn check(&self, subjects: &[Subject], now: Timestamp) -> Report {
         let failed = |cause: &str| Report {
-            findings: vec![input_error(&Subject::new("Rulebook", "standards", Ok(json!({}))), None, cause)],
+            findings: vec![input_error(
+                &Subject::new("Rulebook", "standards", Ok(json!({}))),
+                None,
+                cause,
+            )],
             ..Report::default()
         };
         if self.standards.is_empty() && !self.is_partial {
@@ -148,7 +160,11 @@ impl Rulebook {
         let mut report = self.check(subjects, now);
         if report.checks == 0 && report.findings.is_empty() {
             let cause = "no standard applies to any file; expected dujiang.yaml, migrations/*.sql, openapi.yaml, *.cdx.json or resources";
-            report.findings.push(input_error(&Subject::new("Project", "files", Ok(json!({}))), None, cause));
+            report.findings.push(input_error(
+                &Subject::new("Project", "files", Ok(json!({}))),
+                None,
+                cause,
+            ));
         }
         report
     }
@@ -160,25 +176,36 @@ impl Rulebook {
         };
         (input["name"], input["zone"]) = (json!(subject.name), json!(subject.zone));
         let is_owner = |name: &str| {
-            tenancy::parent(name).is_some_and(|scope| tenancy::is_within(&subject.owner_scope, scope))
+            tenancy::parent(name)
+                .is_some_and(|scope| tenancy::is_within(&subject.owner_scope, scope))
         };
-        let own = self.tenant_standards.iter().filter(|(name, _)| is_owner(name)).map(|it| (it, true));
+        let own = self
+            .tenant_standards
+            .iter()
+            .filter(|(name, _)| is_owner(name))
+            .map(|it| (it, true));
         let all = self.standards.iter().map(|it| (it, false)).chain(own);
-        let (converted, locate) =
-            (serde_json::from_value(input.clone()).unwrap_or(regorus::Value::Undefined), subject.locator());
+        let (converted, locate) = (
+            serde_json::from_value(input.clone()).unwrap_or(regorus::Value::Undefined),
+            subject.locator(),
+        );
         for ((id, spec), is_tenants) in all.filter(|((_, it), _)| {
             it.scope == subject.kind && (it.zones.is_empty() || it.zones.contains(&subject.zone))
         }) {
             let result = if is_tenants {
                 sandbox::evaluate(&spec.rule, &input, TENANT_TIME_MAX)
             } else {
-                Rule::compile(&spec.rule).and_then(|rule| rule.evaluate(&input, &converted, GROUP_TIME_MAX))
+                Rule::compile(&spec.rule)
+                    .and_then(|rule| rule.evaluate(&input, &converted, GROUP_TIME_MAX))
             };
             let covers = |it: &WaiverSpec| {
                 it.standard == *id && now < it.expires_at && it.subjects.contains(&subject.name)
             };
             let (waiver, is_error) = (
-                self.waivers.iter().find(|(_, it)| covers(it)).map(|(name, _)| name.clone()),
+                self.waivers
+                    .iter()
+                    .find(|(_, it)| covers(it))
+                    .map(|(name, _)| name.clone()),
                 result.is_err(),
             );
             let violations = result.unwrap_or_else(|cause| {
@@ -195,18 +222,24 @@ impl Rulebook {
                     violations.is_empty() || waiver.is_some(),
                 ));
             }
-            report.findings.extend(violations.into_iter().take(VIOLATIONS_MAX).map(
-                |Violation { message, path, line }| Finding {
-                    standard: id.clone(),
-                    level: spec.level,
-                    enforcement: spec.enforcement,
-                    remedy: spec.remedy.clone(),
-                    is_error,
-                    waiver: waiver.clone(),
-                    path: path.chars().take(MESSAGE_CHARS_MAX).collect(),
-                    ..input_error(subject, line.or_else(|| locate(&path)), &message)
-                },
-            ));
+            report
+                .findings
+                .extend(violations.into_iter().take(VIOLATIONS_MAX).map(
+                    |Violation {
+                         message,
+                         path,
+                         line,
+                     }| Finding {
+                        standard: id.clone(),
+                        level: spec.level,
+                        enforcement: spec.enforcement,
+                        remedy: spec.remedy.clone(),
+                        is_error,
+                        waiver: waiver.clone(),
+                        path: path.chars().take(MESSAGE_CHARS_MAX).collect(),
+                        ..input_error(subject, line.or_else(|| locate(&path)), &message)
+                    },
+                ));
         }
     }
 }

@@ -28,7 +28,11 @@ pub fn serve_sandbox(args: &[OsString]) -> Option<ExitCode> {
     let respond = |(rule, input, limit): (String, Value, Duration)| {
         serde_json::to_writer(io::stdout().lock(), &evaluate_here(&rule, &input, limit))
     };
-    Some(ExitCode::from(u8::from(serde_json::from_reader(io::stdin().lock()).and_then(respond).is_err())))
+    Some(ExitCode::from(u8::from(
+        serde_json::from_reader(io::stdin().lock())
+            .and_then(respond)
+            .is_err(),
+    )))
 }
 
 fn evaluate_here(rule: &str, input: &Value, limit: Duration) -> Result<Vec<Violation>, String> {
@@ -36,22 +40,33 @@ fn evaluate_here(rule: &str, input: &Value, limit: Duration) -> Result<Vec<Viola
     Rule::compile(rule)?.evaluate(input, &converted, limit)
 }
 
-pub(crate) fn evaluate(rule: &str, input: &Value, limit: Duration) -> Result<Vec<Violation>, String> {
+pub(crate) fn evaluate(
+    rule: &str,
+    input: &Value,
+    limit: Duration,
+) -> Result<Vec<Violation>, String> {
     if !IS_AVAILABLE.load(Ordering::Relaxed) {
         return evaluate_here(rule, input, limit);
     }
     let mut command = Command::new("/usr/bin/prlimit");
     // This path remains valid when an upgrade replaces the program.
-    command.args(LIMITS).arg(format!("/proc/{}/exe", std::process::id())).arg(SUBCOMMAND).env_clear();
-    let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
+    command
+        .args(LIMITS)
+        .arg(format!("/proc/{}/exe", std::process::id()))
+        .arg(SUBCOMMAND)
+        .env_clear();
+    let child = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .spawn();
     let mut child = child.map_err(|error| format!("cannot run prlimit: {error}"))?;
-    let sent = child
-        .stdin
-        .take()
-        .and_then(|stdin| serde_json::to_writer(io::BufWriter::new(stdin), &(rule, input, limit)).ok());
-    let result = sent
-        .and(child.stdout.take())
-        .and_then(|stdout| serde_json::from_reader(io::BufReader::new(stdout.take(OUTPUT_BYTES_MAX))).ok());
+    let sent = child.stdin.take().and_then(|stdin| {
+        serde_json::to_writer(io::BufWriter::new(stdin), &(rule, input, limit)).ok()
+    });
+    let result = sent.and(child.stdout.take()).and_then(|stdout| {
+        serde_json::from_reader(io::BufReader::new(stdout.take(OUTPUT_BYTES_MAX))).ok()
+    });
     let _ = child.wait();
     result.unwrap_or_else(|| Err("it exceeds its limit of 256 MiB or 2 s of CPU time".to_owned()))
 }

@@ -21,7 +21,6 @@ pub fn sarif(rulebook: &Rulebook, findings: &[Finding]) -> Value {
             "locations": it.file.iter().map(place).collect::<Value>(),
             "suppressions": it.waiver.iter().map(|waiver| json!({"kind": "external", "justification": waiver})).collect::<Value>()})
     });
-    let driver =
-        json!({"name": "dujiang", "version": env!("CARGO_PKG_VERSION"), "rules": rules.collect::<Value>()});
+    let driver = json!({"name": "dujiang", "version": env!("CARGO_PKG_VERSION"), "rules": rules.collect::<Value>()});
     json!({"version": "2.1.0", "runs": [{"tool": {"driver": driver}, "results": results.collect::<Value>()}]})
 }

@@ -34,13 +34,21 @@ pub struct Scorecard {
 pub fn scorecards(report: Report) -> BTreeMap<String, Scorecard> {
     let mut all = BTreeMap::<String, Scorecard>::new();
     for (team, category, is_passed) in report.marks {
-        let Scorecard { total, categories, .. } = all.entry(team).or_default();
+        let Scorecard {
+            total, categories, ..
+        } = all.entry(team).or_default();
         for score in [total, categories.entry(category).or_default()] {
-            *score = Score { passed: score.passed + u32::from(is_passed), checks: score.checks + 1 };
+            *score = Score {
+                passed: score.passed + u32::from(is_passed),
+                checks: score.checks + 1,
+            };
         }
     }
     for finding in report.findings {
-        all.entry(finding.team.clone()).or_default().findings.push(finding);
+        all.entry(finding.team.clone())
+            .or_default()
+            .findings
+            .push(finding);
     }
     all
 }

@@ -15,7 +15,9 @@ fn kind_name(kind: SyntaxKind) -> String {
 }
 
 fn tokens(node: &SyntaxNode) -> impl Iterator<Item = SyntaxToken> {
-    let all = node.descendants_with_tokens().filter_map(|element| element.as_token().cloned());
+    let all = node
+        .descendants_with_tokens()
+        .filter_map(|element| element.as_token().cloned());
     all.filter(|token| !matches!(token.kind(), SyntaxKind::WHITESPACE | SyntaxKind::COMMENT))
 }
 
@@ -26,8 +28,9 @@ fn clauses(node: &SyntaxNode) -> BTreeSet<String> {
 
 /// A name or a type in lower case, without quotes, comments or the default schemas.
 fn text(node: &SyntaxNode) -> String {
-    let words: Vec<String> =
-        tokens(node).map(|token| token.text().trim_matches('"').to_lowercase()).collect();
+    let words: Vec<String> = tokens(node)
+        .map(|token| token.text().trim_matches('"').to_lowercase())
+        .collect();
     words
         .join(" ")
         .replace(" . ", ".")
@@ -42,15 +45,21 @@ fn child(node: &SyntaxNode, is_wanted: impl Fn(&str) -> bool) -> Option<SyntaxNo
 
 /// The first object that a statement names, apart from an index or a trigger that it creates.
 fn target(statement: &SyntaxNode) -> Option<String> {
-    let holder =
-        child(statement, |kind| matches!(kind, "path" | "relation_name" | "table_list" | "on_table"))?;
-    holder.descendants().find(|it| it.kind() == SyntaxKind::PATH).map(|path| text(&path))
+    let holder = child(statement, |kind| {
+        matches!(kind, "path" | "relation_name" | "table_list" | "on_table")
+    })?;
+    holder
+        .descendants()
+        .find(|it| it.kind() == SyntaxKind::PATH)
+        .map(|path| text(&path))
 }
 
 fn columns(statement: &SyntaxNode, line: impl Fn(&SyntaxNode) -> usize) -> Vec<Value> {
     let column = |node: SyntaxNode| {
-        let (name, kind) =
-            (child(&node, |kind| kind == "name")?, child(&node, |kind| kind.ends_with("_type"))?);
+        let (name, kind) = (
+            child(&node, |kind| kind == "name")?,
+            child(&node, |kind| kind.ends_with("_type"))?,
+        );
         Some(
             json!({"line": line(&node), "name": text(&name), "type": text(&kind), "clauses": clauses(&node)}),
         )
@@ -63,7 +72,9 @@ fn columns(statement: &SyntaxNode, line: impl Fn(&SyntaxNode) -> usize) -> Vec<V
 }
 
 fn is_positive(setting: &SyntaxNode) -> bool {
-    tokens(setting).last().is_some_and(|value| value.text().contains(|it: char| ('1'..='9').contains(&it)))
+    tokens(setting)
+        .last()
+        .is_some_and(|value| value.text().contains(|it: char| ('1'..='9').contains(&it)))
 }
 
 /// One object for each statement; `docs/reference/standards.md` lists its fields.
@@ -84,15 +95,20 @@ fn parse(migration: &Migration) -> Result<Vec<Value>, InputError> {
     }
     let line_starts: Vec<usize> = sql.match_indices('\n').map(|(index, _)| index).collect();
     let line = |node: &SyntaxNode| {
-        let offset = tokens(node).next().map_or(0, |token| usize::from(token.text_range().start()));
+        let offset = tokens(node)
+            .next()
+            .map_or(0, |token| usize::from(token.text_range().start()));
         line_starts.partition_point(|start| *start < offset) + 1
     };
     let (mut in_transaction, mut has_lock_timeout, mut new_tables) =
         (migration.is_transactional(), false, BTreeSet::new());
     let mut statements = Vec::new();
     for node in parsed.syntax_node().children() {
-        let (kind, table, clauses) =
-            (kind_name(node.kind()), target(&node).unwrap_or_default(), clauses(&node));
+        let (kind, table, clauses) = (
+            kind_name(node.kind()),
+            target(&node).unwrap_or_default(),
+            clauses(&node),
+        );
         let keywords: BTreeSet<String> = tokens(&node)
             .filter_map(|it| kind_name(it.kind()).strip_suffix("_kw").map(str::to_owned))
             .collect();
@@ -100,11 +116,14 @@ fn parse(migration: &Migration) -> Result<Vec<Value>, InputError> {
             "in_transaction": in_transaction, "has_lock_timeout": has_lock_timeout, "clauses": clauses, "keywords": keywords,
             "columns": columns(&node, line)}));
         match kind.as_str() {
-            "create_table" | "create_table_as" if in_transaction && !clauses.contains("if_not_exists") => {
+            "create_table" | "create_table_as"
+                if in_transaction && !clauses.contains("if_not_exists") =>
+            {
                 new_tables.insert(table);
             }
             "set" if table == "lock_timeout" => {
-                has_lock_timeout = is_positive(&node) && (in_transaction || !keywords.contains("local"));
+                has_lock_timeout =
+                    is_positive(&node) && (in_transaction || !keywords.contains("local"));
             }
             "reset" if keywords.contains("all") || text(&node).contains("lock_timeout") => {
                 has_lock_timeout = false;

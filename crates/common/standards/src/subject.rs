@@ -87,27 +87,40 @@ impl Subject {
     }
 
     pub(crate) fn openapi(name: &str, document: &Value, previous: Option<&Value>) -> Self {
-        Self::new("OpenApi", name, openapi::facts(document, previous).map_err(|cause| (None, cause)))
+        Self::new(
+            "OpenApi",
+            name,
+            openapi::facts(document, previous).map_err(|cause| (None, cause)),
+        )
     }
 
     /// The subjects of a resource: itself, and the migrations or the OpenAPI document in it. `old` is its previous version.
     pub fn of_resource(document: &Document, old: Option<&Document>) -> Vec<Self> {
         let (name, spec) = (document.name(), &document.spec);
         let mut facts = json!({"labels": document.metadata.labels, "spec": spec});
-        if let Some(budget) = spec["budget"].as_str().and_then(|text| text.parse::<Money>().ok()) {
+        if let Some(budget) = spec["budget"]
+            .as_str()
+            .and_then(|text| text.parse::<Money>().ok())
+        {
             facts["budget_minor"] = json!(i64::try_from(budget.0).ok());
         }
         let mut subjects = vec![Self::new(&document.kind, name, Ok(facts))];
         if document.kind == MigrationSetSpec::KIND {
-            let migrations =
-                document.typed::<MigrationSetSpec>().into_iter().flat_map(|set| set.spec.migrations);
+            let migrations = document
+                .typed::<MigrationSetSpec>()
+                .into_iter()
+                .flat_map(|set| set.spec.migrations);
             let parse = |it: Migration| Self {
                 file: Some(format!("migration {}", it.version)),
                 ..Self::migration(name, &it)
             };
             subjects.extend(migrations.map(parse));
         } else if let Some(openapi) = spec.get("openapi") {
-            subjects.push(Self::openapi(name, openapi, old.and_then(|old| old.spec.get("openapi"))));
+            subjects.push(Self::openapi(
+                name,
+                openapi,
+                old.and_then(|old| old.spec.get("openapi")),
+            ));
         }
         subjects
     }
@@ -116,8 +129,17 @@ impl Subject {
     pub(crate) fn locator(&self) -> impl Fn(&str) -> Option<usize> + '_ {
         let positions = std::cell::OnceCell::new();
         move |path| {
-            let Source { text, document, prefix, is_flat } = self.source.as_ref()?;
-            let path = path.strip_prefix("spec").filter(|_| *is_flat).unwrap_or(path).trim_start_matches('.');
+            let Source {
+                text,
+                document,
+                prefix,
+                is_flat,
+            } = self.source.as_ref()?;
+            let path = path
+                .strip_prefix("spec")
+                .filter(|_| *is_flat)
+                .unwrap_or(path)
+                .trim_start_matches('.');
             let range = positions
                 .get_or_init(|| Positions::of_documents(text))
                 .get(*document)?

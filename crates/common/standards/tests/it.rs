@@ -12,7 +12,10 @@ use proptest::prelude::*;
 const PROJECT: &str = "name: shop\nowner: retail\ncommand: [shop]\nprobe: /health\ncpu_millis: 100\nmemory_mib: 64\nroutes:\n  - prefix: /\n";
 
 fn shipped() -> Rulebook {
-    Rulebook { standards: built_in(), ..Rulebook::default() }
+    Rulebook {
+        standards: built_in(),
+        ..Rulebook::default()
+    }
 }
 
 fn check_at(rulebook: &Rulebook, path: &str, text: &str, second: i64) -> Vec<Finding> {
@@ -26,20 +29,29 @@ fn check_at(rulebook: &Rulebook, path: &str, text: &str, second: i64) -> Vec<Fin
 }
 
 fn check(rulebook: &Rulebook, path: &str, text: &str) -> Vec<String> {
-    check_at(rulebook, path, text, 0).iter().map(ToString::to_string).collect()
+    check_at(rulebook, path, text, 0)
+        .iter()
+        .map(ToString::to_string)
+        .collect()
 }
 
 /// One standard with this scope and module.
 fn custom(scope: &str, rule: &str) -> Rulebook {
     let standards = built_in().into_values().take(1).map(|mut standard| {
-        (standard.scope, standard.rule, standard.zones) = (scope.to_owned(), rule.to_owned(), Vec::new());
+        (standard.scope, standard.rule, standard.zones) =
+            (scope.to_owned(), rule.to_owned(), Vec::new());
         ("custom".to_owned(), standard)
     });
-    Rulebook { standards: standards.collect(), ..Rulebook::default() }
+    Rulebook {
+        standards: standards.collect(),
+        ..Rulebook::default()
+    }
 }
 
 fn rule(condition: &str) -> String {
-    format!("package standard\nviolations contains {{\"message\": \"violated\"}} if {{\n{condition}\n}}")
+    format!(
+        "package standard\nviolations contains {{\"message\": \"violated\"}} if {{\n{condition}\n}}"
+    )
 }
 
 #[test]
@@ -53,14 +65,28 @@ fn shipped_standards_pass_their_examples() {
 #[test]
 fn templates_examples_and_applications_comply() {
     for dir in ["crates/tools/cli/templates", "examples", "apps"] {
-        let mut files =
-            read_project(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..").join(dir)).unwrap();
+        let mut files = read_project(
+            &Path::new(env!("CARGO_MANIFEST_DIR"))
+                .join("../../..")
+                .join(dir),
+        )
+        .unwrap();
         for text in files.values_mut() {
             *text = text.replace("APPLICATION_NAME", "hello");
         }
-        let report = shipped()
-            .check_project(&subjects_of_files(&files, &SourceOptions::default()), Timestamp::UNIX_EPOCH);
-        assert_eq!(report.findings.iter().map(ToString::to_string).collect::<Vec<_>>(), [""; 0], "{dir}");
+        let report = shipped().check_project(
+            &subjects_of_files(&files, &SourceOptions::default()),
+            Timestamp::UNIX_EPOCH,
+        );
+        assert_eq!(
+            report
+                .findings
+                .iter()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>(),
+            [""; 0],
+            "{dir}"
+        );
     }
 }
 
@@ -75,7 +101,10 @@ fn findings_have_file_and_line() {
 #[test]
 fn missing_field_or_broken_rule_is_never_a_pass() {
     for (module, cause) in [
-        (rule("input.spec.cache.memory_mib > 1024"), "lacks spec.cache.memory_mib"),
+        (
+            rule("input.spec.cache.memory_mib > 1024"),
+            "lacks spec.cache.memory_mib",
+        ),
         (
             rule("some route in input.spec.routes\nroute.limits.timeout_s > 9"),
             "lacks spec.routes.*.limits.timeout_s",
@@ -83,10 +112,22 @@ fn missing_field_or_broken_rule_is_never_a_pass() {
         (rule("count(input.spec.port) > 0"), "count"),
         (rule("1 / input.spec.port > 0"), "divide by zero"),
         (rule("input.spec.port > 0.1"), "not allowed"),
-        (rule("count(numbers.range(1, 999999999)) > 0"), "not allowed"),
-        (rule("false").replace("package standard", "package standrad"), "package must be"),
-        (rule("false").replace("violations", "violation"), "cannot be evaluated"),
-        ("package standard\nviolations := true".to_owned(), "must be a set"),
+        (
+            rule("count(numbers.range(1, 999999999)) > 0"),
+            "not allowed",
+        ),
+        (
+            rule("false").replace("package standard", "package standrad"),
+            "package must be",
+        ),
+        (
+            rule("false").replace("violations", "violation"),
+            "cannot be evaluated",
+        ),
+        (
+            "package standard\nviolations := true".to_owned(),
+            "must be a set",
+        ),
         (rule("true true +"), "rule.rego:"),
     ] {
         let findings = check_at(&custom("Application", &module), "dujiang.yaml", PROJECT, 0);
@@ -100,13 +141,38 @@ fn missing_field_or_broken_rule_is_never_a_pass() {
 #[test]
 fn no_rule_no_subject_or_unparsable_file_is_an_error() {
     for (rulebook, path, text, cause) in [
-        (Rulebook::default(), "dujiang.yaml", PROJECT, "no standard is published"),
+        (
+            Rulebook::default(),
+            "dujiang.yaml",
+            PROJECT,
+            "no standard is published",
+        ),
         (shipped(), "README.md", "", "no standard applies"),
         (shipped(), "dujiang.yaml", "name: [", "dujiang.yaml:"),
-        (shipped(), "migrations/1.sql", "SELECT 1;\nALTER TABEL a;", "1.sql:2: invalid SQL"),
-        (shipped(), "openapi.yaml", "swagger: '2.0'", "not an OpenAPI 3"),
-        (shipped(), "a.cdx.json", "{\"bomFormat\": 1}", "not a CycloneDX"),
-        (shipped(), "unit.yaml", "kind: Unit\nmetadata: {name: a}\nspec: {}", "missing field"),
+        (
+            shipped(),
+            "migrations/1.sql",
+            "SELECT 1;\nALTER TABEL a;",
+            "1.sql:2: invalid SQL",
+        ),
+        (
+            shipped(),
+            "openapi.yaml",
+            "swagger: '2.0'",
+            "not an OpenAPI 3",
+        ),
+        (
+            shipped(),
+            "a.cdx.json",
+            "{\"bomFormat\": 1}",
+            "not a CycloneDX",
+        ),
+        (
+            shipped(),
+            "unit.yaml",
+            "kind: Unit\nmetadata: {name: a}\nspec: {}",
+            "missing field",
+        ),
     ] {
         let findings = check_at(&rulebook, path, text, 0);
         assert!(
@@ -127,9 +193,22 @@ fn waiver_covers_one_subject_until_it_expires() {
         expires_at,
     };
     rulebook.waivers.insert("waiver".to_owned(), waiver);
-    for (name, second, is_violation) in [("shop", 99, false), ("shop", 100, true), ("shop-2", 99, true)] {
-        let findings = check_at(&rulebook, "dujiang.yaml", &PROJECT.replace("shop", name), second);
-        assert_eq!(findings[0].is_violation(), is_violation, "{name} at {second}");
+    for (name, second, is_violation) in [
+        ("shop", 99, false),
+        ("shop", 100, true),
+        ("shop-2", 99, true),
+    ] {
+        let findings = check_at(
+            &rulebook,
+            "dujiang.yaml",
+            &PROJECT.replace("shop", name),
+            second,
+        );
+        assert_eq!(
+            findings[0].is_violation(),
+            is_violation,
+            "{name} at {second}"
+        );
     }
 }
 
@@ -137,9 +216,15 @@ fn waiver_covers_one_subject_until_it_expires() {
 fn amounts_are_exact_at_a_limit() {
     // 2^53 + 1 minor units, which a double cannot represent.
     let rulebook = custom("Tenant", &rule("input.budget_minor + 1 > 9007199254740993"));
-    let tenant = |budget| format!("kind: Tenant\nmetadata: {{name: a}}\nspec: {{budget: '{budget}'}}");
+    let tenant =
+        |budget| format!("kind: Tenant\nmetadata: {{name: a}}\nspec: {{budget: '{budget}'}}");
     assert_eq!(
-        ["90071992547409.92", "90071992547409.93"].map(|it| check(&rulebook, "a.yaml", &tenant(it)).len()),
+        ["90071992547409.92", "90071992547409.93"].map(|it| check(
+            &rulebook,
+            "a.yaml",
+            &tenant(it)
+        )
+        .len()),
         [0, 1]
     );
 }

@@ -96,14 +96,25 @@ pub enum BackupError {
 impl Snapshot {
     /// Takes a snapshot from a listing of the whole store, omitting leased keys and leader election keys.
     pub fn of(listing: &Listing) -> Result<Self, BackupError> {
-        let kept =
-            listing.entries.iter().filter(|entry| entry.lease.is_none() && !entry.key.starts_with(VOLATILE));
+        let kept = listing
+            .entries
+            .iter()
+            .filter(|entry| entry.lease.is_none() && !entry.key.starts_with(VOLATILE));
         let saved = kept.map(|entry| {
             let value = String::from_utf8(entry.value.to_vec());
-            let value = value.map_err(|_| BackupError::NotText { key: entry.key.clone() })?;
-            Ok(BackupEntry { key: entry.key.clone(), revision: entry.revision, value })
+            let value = value.map_err(|_| BackupError::NotText {
+                key: entry.key.clone(),
+            })?;
+            Ok(BackupEntry {
+                key: entry.key.clone(),
+                revision: entry.revision,
+                value,
+            })
         });
-        Ok(Self { revision: listing.revision, entries: saved.collect::<Result<_, _>>()? })
+        Ok(Self {
+            revision: listing.revision,
+            entries: saved.collect::<Result<_, _>>()?,
+        })
     }
 }
 
@@ -119,7 +130,10 @@ impl Backup {
             entries: content.entries.len(),
             program: program.to_owned(),
         };
-        Self { header, entries: content.entries }
+        Self {
+            header,
+            entries: content.entries,
+        }
     }
 
     /// The file's content.
@@ -138,20 +152,26 @@ impl Backup {
 
     /// Parses and verifies a backup file.
     pub fn decode(bytes: &[u8]) -> Result<Self, BackupError> {
-        let damaged = |detail: &str| BackupError::Damaged { detail: detail.to_owned() };
+        let damaged = |detail: &str| BackupError::Damaged {
+            detail: detail.to_owned(),
+        };
         let text = std::str::from_utf8(bytes).map_err(|_| BackupError::NotABackup)?;
         let first = text.lines().next().unwrap_or_default();
         let version = format_version(first).ok_or(BackupError::NotABackup)?;
         if version != VERSION {
             return Err(BackupError::Version { found: version });
         }
-        let body = text.strip_suffix('\n').ok_or_else(|| damaged("it is truncated"))?;
-        let (body, sum) = body.rsplit_once('\n').ok_or_else(|| damaged("it is truncated"))?;
+        let body = text
+            .strip_suffix('\n')
+            .ok_or_else(|| damaged("it is truncated"))?;
+        let (body, sum) = body
+            .rsplit_once('\n')
+            .ok_or_else(|| damaged("it is truncated"))?;
         if checksum(&bytes[..=body.len()]) != sum {
             return Err(damaged("checksum mismatch"));
         }
-        let header: Header =
-            serde_json::from_str(first).map_err(|error| damaged(&format!("invalid header: {error}")))?;
+        let header: Header = serde_json::from_str(first)
+            .map_err(|error| damaged(&format!("invalid header: {error}")))?;
         let entries = body.lines().skip(1).map(|line| {
             let entry: BackupEntry =
                 serde_json::from_str(line).map_err(|error| damaged(&error.to_string()))?;
@@ -181,7 +201,10 @@ fn format_version(line: &str) -> Option<u32> {
 }
 
 fn checksum(bytes: &[u8]) -> String {
-    format!("sha256:{}", data_encoding::HEXLOWER.encode(&Sha256::digest(bytes)))
+    format!(
+        "sha256:{}",
+        data_encoding::HEXLOWER.encode(&Sha256::digest(bytes))
+    )
 }
 
 #[cfg(test)]
@@ -192,7 +215,13 @@ mod tests {
 
     fn entry(key: &str, value: &str, lease: Option<LeaseId>) -> Entry {
         let value = Bytes::copy_from_slice(value.as_bytes());
-        Entry { key: key.to_owned(), value, revision: Revision(3), created: Revision(2), lease }
+        Entry {
+            key: key.to_owned(),
+            value,
+            revision: Revision(3),
+            created: Revision(2),
+            lease,
+        }
     }
 
     fn backup() -> Backup {
@@ -202,15 +231,27 @@ mod tests {
             entry("units/unit-1", r#"{"name":"unit-1"}"#, None),
             entry("units/unit-2", r#"{"name":"unit-2"}"#, None),
         ];
-        let content = Snapshot::of(&Listing { entries, revision: Revision(9) }).unwrap();
+        let content = Snapshot::of(&Listing {
+            entries,
+            revision: Revision(9),
+        })
+        .unwrap();
         Backup::new(content, "two-regions", "0.1.0", Timestamp::UNIX_EPOCH)
     }
 
     #[test]
     fn round_trips_persistent_entries() {
         let backup = backup();
-        let keys: Vec<&str> = backup.entries.iter().map(|entry| entry.key.as_str()).collect();
-        assert_eq!(keys, ["units/unit-1", "units/unit-2"], "election and leased keys are omitted");
+        let keys: Vec<&str> = backup
+            .entries
+            .iter()
+            .map(|entry| entry.key.as_str())
+            .collect();
+        assert_eq!(
+            keys,
+            ["units/unit-1", "units/unit-2"],
+            "election and leased keys are omitted"
+        );
         assert_eq!(Backup::decode(&backup.encode().unwrap()).unwrap(), backup);
     }
 
@@ -228,8 +269,14 @@ mod tests {
         let mut longer = whole;
         longer.extend_from_slice(b"more\n");
         assert!(Backup::decode(&longer).is_err());
-        assert_eq!(Backup::decode(b"platform: two-regions\n"), Err(BackupError::NotABackup));
+        assert_eq!(
+            Backup::decode(b"platform: two-regions\n"),
+            Err(BackupError::NotABackup)
+        );
         let newer = br#"{"format":"dujiang-store-backup","version":2}"#;
-        assert_eq!(Backup::decode(newer), Err(BackupError::Version { found: 2 }));
+        assert_eq!(
+            Backup::decode(newer),
+            Err(BackupError::Version { found: 2 })
+        );
     }
 }

@@ -18,7 +18,9 @@ pub type Cause = Arc<dyn std::error::Error + Send + Sync>;
 pub enum Error {
     /// The revision was compacted, or is in the future because the store was restored. List again and watch
     /// from the listing's revision.
-    #[error("the revision was compacted (the oldest available is {oldest}); list again and watch from there")]
+    #[error(
+        "the revision was compacted (the oldest available is {oldest}); list again and watch from there"
+    )]
     Compacted {
         /// The lowest revision a watch can still be resumed after.
         oldest: Revision,
@@ -43,7 +45,9 @@ pub enum Error {
         max: usize,
     },
     /// The store URL is invalid.
-    #[error("invalid store URL {url:?}; use redb:PATH or etcd:https://ADDRESS:PORT,https://ADDRESS:PORT")]
+    #[error(
+        "invalid store URL {url:?}; use redb:PATH or etcd:https://ADDRESS:PORT,https://ADDRESS:PORT"
+    )]
     UrlInvalid {
         /// The URL.
         url: String,
@@ -85,6 +89,9 @@ impl Error {
         action: &'static str,
         source: impl std::error::Error + Send + Sync + 'static,
     ) -> Self {
-        Self::Unavailable { action, source: Arc::new(source) }
+        Self::Unavailable {
+            action,
+            source: Arc::new(source),
+        }
     }
 }

@@ -30,7 +30,10 @@ impl Fenced {
         store: Arc<dyn Store>,
         token: impl Fn() -> FencingToken + Send + Sync + 'static,
     ) -> Layered<Self> {
-        Layered(Self { store, token: Box::new(token) })
+        Layered(Self {
+            store,
+            token: Box::new(token),
+        })
     }
 }
 

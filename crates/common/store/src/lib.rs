@@ -33,11 +33,15 @@ pub use watch::{Batch, Watch};
 /// Opens `redb:PATH` or `etcd:https://10.0.0.1:2379,...`. `identity` is the client certificate for etcd.
 pub async fn open(url: &str, identity: &Identity) -> Result<Arc<dyn Store>> {
     match url.split_once(':') {
-        Some(("redb", path)) if !path.is_empty() => Ok(Arc::new(RedbStore::open(Path::new(path)).await?)),
+        Some(("redb", path)) if !path.is_empty() => {
+            Ok(Arc::new(RedbStore::open(Path::new(path)).await?))
+        }
         Some(("etcd", endpoints)) if !endpoints.is_empty() => {
             let endpoints: Vec<&str> = endpoints.split(',').collect();
             Ok(Arc::new(EtcdStore::connect(&endpoints, identity).await?))
         }
-        _ => Err(Error::UrlInvalid { url: url.to_owned() }),
+        _ => Err(Error::UrlInvalid {
+            url: url.to_owned(),
+        }),
     }
 }

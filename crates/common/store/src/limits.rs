@@ -24,17 +24,25 @@ pub const LEASE_TTL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// Checks a key.
 pub(crate) fn check_key(key: &str) -> Result<()> {
     if key.is_empty() {
-        return Err(Error::Invalid { detail: "a key is empty".to_owned() });
+        return Err(Error::Invalid {
+            detail: "a key is empty".to_owned(),
+        });
     }
     if key.contains('\0') {
-        return Err(Error::Invalid { detail: "a key contains a zero byte".to_owned() });
+        return Err(Error::Invalid {
+            detail: "a key contains a zero byte".to_owned(),
+        });
     }
     at_most("the key size in bytes", key.len(), KEY_BYTES_MAX)
 }
 
 /// Checks a prefix; unlike a key it may be empty.
 pub(crate) fn check_prefix(prefix: &str) -> Result<()> {
-    if prefix.is_empty() { Ok(()) } else { check_key(prefix) }
+    if prefix.is_empty() {
+        Ok(())
+    } else {
+        check_key(prefix)
+    }
 }
 
 /// Validates a transaction.
@@ -55,10 +63,14 @@ pub(crate) fn check_txn(txn: &Txn) -> Result<()> {
             });
         }
         bytes += write.key().len();
-        if let Write::Put { lease: Some(lease), .. } = write
+        if let Write::Put {
+            lease: Some(lease), ..
+        } = write
             && Some(*lease) != txn.lease()
         {
-            return Err(Error::Invalid { detail: "a transaction binds keys to two leases".to_owned() });
+            return Err(Error::Invalid {
+                detail: "a transaction binds keys to two leases".to_owned(),
+            });
         }
         if let Write::Put { value, .. } | Write::Raise { value, .. } = write {
             at_most("the value size in bytes", value.len(), VALUE_BYTES_MAX)?;
@@ -76,12 +88,21 @@ pub(crate) fn lease_ttl_seconds(ttl: Duration) -> Result<u32> {
         });
     }
     let seconds = ttl.max(LEASE_TTL_MIN).as_millis().div_ceil(1000);
-    u32::try_from(seconds)
-        .map_err(|_| Error::Invalid { detail: "the time to live of a lease is too long".to_owned() })
+    u32::try_from(seconds).map_err(|_| Error::Invalid {
+        detail: "the time to live of a lease is too long".to_owned(),
+    })
 }
 
 fn at_most(detail: &str, size: usize, max: usize) -> Result<()> {
-    if size <= max { Ok(()) } else { Err(Error::TooLarge { quantity: detail.to_owned(), size, max }) }
+    if size <= max {
+        Ok(())
+    } else {
+        Err(Error::TooLarge {
+            quantity: detail.to_owned(),
+            size,
+            max,
+        })
+    }
 }
 
 #[cfg(test)]
@@ -91,20 +112,32 @@ mod tests {
     #[test]
     fn rounds_lease_ttl_up() {
         let seconds = |ms| lease_ttl_seconds(Duration::from_millis(ms)).unwrap();
-        assert_eq!([seconds(0), seconds(2000), seconds(2001), seconds(5999)], [2, 2, 3, 6]);
+        assert_eq!(
+            [seconds(0), seconds(2000), seconds(2001), seconds(5999)],
+            [2, 2, 3, 6]
+        );
         assert!(lease_ttl_seconds(LEASE_TTL_MAX + Duration::from_millis(1)).is_err());
     }
 
     #[test]
     fn enforces_transaction_limits() {
         assert!(check_txn(&Txn::new().put("a", "1").delete("b")).is_ok());
-        assert!(matches!(check_txn(&Txn::new().put("a", "1").delete("a")), Err(Error::Invalid { .. })));
-        assert!(matches!(check_txn(&Txn::new().put("", "1")), Err(Error::Invalid { .. })));
+        assert!(matches!(
+            check_txn(&Txn::new().put("a", "1").delete("a")),
+            Err(Error::Invalid { .. })
+        ));
+        assert!(matches!(
+            check_txn(&Txn::new().put("", "1")),
+            Err(Error::Invalid { .. })
+        ));
         let many = (0..=TXN_OPS_MAX).fold(Txn::new(), |txn, i| txn.put(format!("k{i}"), "1"));
         assert!(matches!(check_txn(&many), Err(Error::TooLarge { .. })));
         let value = vec![0_u8; VALUE_BYTES_MAX];
         assert!(check_txn(&Txn::new().put("a", value.clone())).is_ok());
-        let heavy = Txn::new().put("a", value.clone()).put("b", value.clone()).put("c", "1");
+        let heavy = Txn::new()
+            .put("a", value.clone())
+            .put("b", value.clone())
+            .put("c", "1");
         assert!(matches!(check_txn(&heavy), Err(Error::TooLarge { .. })));
         assert!(matches!(
             check_txn(&Txn::new().put("k".repeat(KEY_BYTES_MAX + 1), "1")),

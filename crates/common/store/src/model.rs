@@ -124,28 +124,47 @@ impl Txn {
     /// Requires the key to have `revision`, or not to exist if it is 0.
     #[must_use]
     pub fn check(mut self, key: impl Into<String>, revision: Revision) -> Self {
-        self.checks.push(Check { key: key.into(), revision });
+        self.checks.push(Check {
+            key: key.into(),
+            revision,
+        });
         self
     }
 
     /// Adds a put.
     #[must_use]
     pub fn put(mut self, key: impl Into<String>, value: impl Into<Bytes>) -> Self {
-        self.writes.push(Write::Put { key: key.into(), value: value.into(), lease: None });
+        self.writes.push(Write::Put {
+            key: key.into(),
+            value: value.into(),
+            lease: None,
+        });
         self
     }
 
     /// Adds a put bound to `lease`. A transaction can use only one lease.
     #[must_use]
-    pub fn put_leased(mut self, key: impl Into<String>, value: impl Into<Bytes>, lease: LeaseId) -> Self {
-        self.writes.push(Write::Put { key: key.into(), value: value.into(), lease: Some(lease) });
+    pub fn put_leased(
+        mut self,
+        key: impl Into<String>,
+        value: impl Into<Bytes>,
+        lease: LeaseId,
+    ) -> Self {
+        self.writes.push(Write::Put {
+            key: key.into(),
+            value: value.into(),
+            lease: Some(lease),
+        });
         self
     }
 
     /// Adds a [`Write::Raise`].
     #[must_use]
     pub fn raise(mut self, key: impl Into<String>, value: impl Into<Bytes>) -> Self {
-        self.writes.push(Write::Raise { key: key.into(), value: value.into() });
+        self.writes.push(Write::Raise {
+            key: key.into(),
+            value: value.into(),
+        });
         self
     }
 

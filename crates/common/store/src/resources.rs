@@ -27,12 +27,23 @@ impl Resources {
 
     /// Reads one resource.
     pub async fn get<K: Kind>(&self, name: &str) -> Result<Option<Object<K>>> {
-        self.store.get(&K::key(name)).await?.as_ref().map(decode).transpose()
+        self.store
+            .get(&K::key(name))
+            .await?
+            .as_ref()
+            .map(decode)
+            .transpose()
     }
 
     /// Reads all resources of a kind, sorted by name. Fails if one is corrupt.
     pub async fn list<K: Kind>(&self) -> Result<Vec<Object<K>>> {
-        self.store.list(&K::key("")).await?.entries.iter().map(decode).collect()
+        self.store
+            .list(&K::key(""))
+            .await?
+            .entries
+            .iter()
+            .map(decode)
+            .collect()
     }
 }
 
@@ -48,8 +59,18 @@ impl Txn {
 
 /// The revision check and the write that save a resource.
 pub fn change<K: Kind>(resource: &Object<K>) -> Result<(Check, Write)> {
-    let check = Check { key: resource.key(), revision: resource.metadata.revision };
-    Ok((check, Write::Put { key: resource.key(), value: encode(resource)?, lease: None }))
+    let check = Check {
+        key: resource.key(),
+        revision: resource.metadata.revision,
+    };
+    Ok((
+        check,
+        Write::Put {
+            key: resource.key(),
+            value: encode(resource)?,
+            lease: None,
+        },
+    ))
 }
 
 /// Serializes a resource with revision 0, because the store assigns the revision on commit.
@@ -62,16 +83,25 @@ pub fn encode<S: Serialize, T: Serialize>(resource: &Resource<S, T>) -> Result<B
         status: &resource.status,
     };
     let json = serde_json::to_vec(&stored.with_revision(Revision(0)));
-    json.map(Bytes::from).map_err(|error| Error::Invalid { detail: format!("{}: {error}", resource.name()) })
+    json.map(Bytes::from).map_err(|error| Error::Invalid {
+        detail: format!("{}: {error}", resource.name()),
+    })
 }
 
 /// Deserializes an entry and sets the resource's revision. Fails if its kind or name does not match the key.
 pub fn decode<K: Kind>(entry: &Entry) -> Result<Object<K>> {
-    let corrupt = |detail: String| Error::Corrupt { key: entry.key.clone(), detail };
+    let corrupt = |detail: String| Error::Corrupt {
+        key: entry.key.clone(),
+        detail,
+    };
     let resource: Object<K> =
         serde_json::from_slice(&entry.value).map_err(|error| corrupt(error.to_string()))?;
     if resource.kind != K::KIND || resource.key() != entry.key {
-        return Err(corrupt(format!("it contains {} {}", resource.kind, resource.name())));
+        return Err(corrupt(format!(
+            "it contains {} {}",
+            resource.kind,
+            resource.name()
+        )));
     }
     Ok(resource.with_revision(entry.revision))
 }

@@ -70,12 +70,19 @@ pub trait Store: Send + Sync + std::fmt::Debug {
     async fn reclaim(&self) -> Result<()>;
 
     /// Sets the key if its entry has the expected revision (0: if it does not exist).
-    async fn compare_and_set(&self, key: &str, expected: Revision, value: Bytes) -> Result<TxnOutcome> {
-        self.transact(Txn::new().check(key, expected).put(key, value)).await
+    async fn compare_and_set(
+        &self,
+        key: &str,
+        expected: Revision,
+        value: Bytes,
+    ) -> Result<TxnOutcome> {
+        self.transact(Txn::new().check(key, expected).put(key, value))
+            .await
     }
 
     /// Deletes the key if its entry has the expected revision.
     async fn delete_if(&self, key: &str, expected: Revision) -> Result<TxnOutcome> {
-        self.transact(Txn::new().check(key, expected).delete(key)).await
+        self.transact(Txn::new().check(key, expected).delete(key))
+            .await
     }
 }

@@ -29,7 +29,9 @@ pub struct Watch {
 impl Watch {
     /// Wraps a stream that meets the guarantees of [`crate::Store::watch`].
     pub fn new(stream: impl Stream<Item = Result<Batch>> + Send + 'static) -> Self {
-        Self { stream: Box::pin(stream) }
+        Self {
+            stream: Box::pin(stream),
+        }
     }
 
     /// Waits for the next batch. Nothing is lost if the returned future is dropped.

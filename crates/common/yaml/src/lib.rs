@@ -23,8 +23,14 @@ impl Positions {
 
     /// The range of a field or, if it is absent, of its closest ancestor.
     pub fn range(&self, field: &str) -> Range<usize> {
-        let ancestors = field.rmatch_indices(['.', '[']).map(|(end, _)| &field[..end]);
-        let span = [field].into_iter().chain(ancestors).chain([""]).find_map(|path| self.0.get(path));
+        let ancestors = field
+            .rmatch_indices(['.', '['])
+            .map(|(end, _)| &field[..end]);
+        let span = [field]
+            .into_iter()
+            .chain(ancestors)
+            .chain([""])
+            .find_map(|path| self.0.get(path));
         span.cloned().unwrap_or_default()
     }
 }
@@ -41,7 +47,9 @@ fn index_node<'a>(
     path: &str,
     spans: &mut BTreeMap<String, Range<usize>>,
 ) -> Option<(String, Range<usize>)> {
-    let (mut text, range) = (String::new(), |span: Span| span.byte_range().unwrap_or_default());
+    let (mut text, range) = (String::new(), |span: Span| {
+        span.byte_range().unwrap_or_default()
+    });
     let span = loop {
         let (event, span) = events.next()?;
         match event {
@@ -55,7 +63,11 @@ fn index_node<'a>(
             }
             Event::MappingStart(..) => {
                 while let Some((key, key_range)) = index_node(events, path, &mut BTreeMap::new()) {
-                    let child = if path.is_empty() { key } else { format!("{path}.{key}") };
+                    let child = if path.is_empty() {
+                        key
+                    } else {
+                        format!("{path}.{key}")
+                    };
                     index_node(events, &child, spans);
                     spans.insert(child, key_range);
                 }
@@ -74,9 +86,10 @@ pub fn stringify_numbers(value: Value) -> Value {
     match value {
         Value::Number(number) => number.to_string().into(),
         Value::Array(items) => items.into_iter().map(stringify_numbers).collect(),
-        Value::Object(fields) => {
-            fields.into_iter().map(|(name, value)| (name, stringify_numbers(value))).collect()
-        }
+        Value::Object(fields) => fields
+            .into_iter()
+            .map(|(name, value)| (name, stringify_numbers(value)))
+            .collect(),
         other => other,
     }
 }

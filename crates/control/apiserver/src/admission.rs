@@ -65,7 +65,11 @@ impl<'a> AdmissionRequest<'a> {
         if old.is_none() && input.is_none() {
             return Err(ApiError::not_found(&kind.info.kind, name));
         }
-        Ok(Self { old, input, ..Self::empty(caller, kind, name) })
+        Ok(Self {
+            old,
+            input,
+            ..Self::empty(caller, kind, name)
+        })
     }
 
     fn empty(caller: &'a Caller, kind: &'a DynKind, name: &'a str) -> Self {
@@ -88,13 +92,16 @@ impl<'a> AdmissionRequest<'a> {
 
     /// Identifies the version of the stored spec, which unlike the revision ignores status updates.
     pub(crate) fn base(&self) -> Option<String> {
-        self.old.as_ref().map(|old| format!("{}/{}", old.metadata.uid, old.metadata.generation))
+        self.old
+            .as_ref()
+            .map(|old| format!("{}/{}", old.metadata.uid, old.metadata.generation))
     }
 
     /// The admitted resource and the transaction that stores or removes it.
     pub(crate) fn into_txn(self) -> ApiResult<(Document, Txn)> {
         let new = self.new.or_else(|| self.old.map(deletion::mark));
-        let new = new.ok_or_else(|| ApiError::new(Code::Internal, "admission produced no resource"))?;
+        let new =
+            new.ok_or_else(|| ApiError::new(Code::Internal, "admission produced no resource"))?;
         let mut txn = deletion::store_or_remove(self.kind, &new)?;
         txn.checks.extend(self.txn.checks);
         txn.writes.extend(self.txn.writes);
@@ -115,8 +122,11 @@ pub(crate) struct Chain(Arc<[Box<dyn AdmissionStep>]>);
 
 impl Chain {
     pub(crate) fn new(extensions: Vec<Box<dyn AdmissionStep>>) -> Self {
-        let mut steps: Vec<Box<dyn AdmissionStep>> =
-            vec![Box::new(Defaulting), Box::new(Authorization), Box::new(Validation)];
+        let mut steps: Vec<Box<dyn AdmissionStep>> = vec![
+            Box::new(Defaulting),
+            Box::new(Authorization),
+            Box::new(Validation),
+        ];
         steps.extend(extensions);
         steps.push(Box::new(Authorization));
         steps.push(Box::new(Approval));
@@ -139,15 +149,27 @@ pub async fn admit_created(app: &App, caller: &Caller, document: Document) -> Ap
         .find(&document.kind)
         .ok_or_else(|| ApiError::new(Code::Internal, "the kind is not registered"))?;
     let (name, new) = (&document.metadata.name.clone(), Some(document));
-    admit(app, &mut AdmissionRequest { new, ..AdmissionRequest::empty(caller, kind, name) }).await
+    admit(
+        app,
+        &mut AdmissionRequest {
+            new,
+            ..AdmissionRequest::empty(caller, kind, name)
+        },
+    )
+    .await
 }
 
 /// Admits and stores a resource on behalf of a controller, which holds the write lock.
 pub async fn create(app: &App, plural: &str, name: &str, input: &Value) -> ApiResult<()> {
     if app.entry(plural, name).await?.is_some() {
-        return Err(ApiError::new(Code::AlreadyExists, format!("{plural}/{name} exists")));
+        return Err(ApiError::new(
+            Code::AlreadyExists,
+            format!("{plural}/{name} exists"),
+        ));
     }
-    app.commit(prepare(app, plural, name, input).await?).await.map(drop)
+    app.commit(prepare(app, plural, name, input).await?)
+        .await
+        .map(drop)
 }
 
 /// A resource that the server creates without admission.
@@ -165,10 +187,17 @@ pub async fn prepare(app: &App, plural: &str, name: &str, input: &Value) -> ApiR
 
 /// Admits and commits a deletion on behalf of a controller, which holds the write lock. Fails with 409 if the resource has dependents.
 pub async fn delete(app: &App, plural: &str, name: &str) -> ApiResult<()> {
-    app.commit(prepare_write(app, plural, name, None).await?).await.map(drop)
+    app.commit(prepare_write(app, plural, name, None).await?)
+        .await
+        .map(drop)
 }
 
-async fn prepare_write(app: &App, plural: &str, name: &str, input: Option<&Value>) -> ApiResult<Txn> {
+async fn prepare_write(
+    app: &App,
+    plural: &str,
+    name: &str,
+    input: Option<&Value>,
+) -> ApiResult<Txn> {
     let caller = Caller::requester("controller");
     let mut request = AdmissionRequest::load(app, &caller, app.kind(plural)?, name, input).await?;
     (request.approved, request.by_controller) = (true, true);
@@ -182,7 +211,9 @@ struct Defaulting;
 #[async_trait]
 impl AdmissionStep for Defaulting {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
-        let (Some(input), now) = (request.input, Timestamp::now()) else { return Ok(()) };
+        let (Some(input), now) = (request.input, Timestamp::now()) else {
+            return Ok(());
+        };
         let mut new = request
             .kind
             .decode(request.name, input, request.old.as_ref(), now)
@@ -192,7 +223,8 @@ impl AdmissionStep for Defaulting {
             // After a restore, a new unit may already have databases, so its epoch must come from the agents.
             if new.kind == UnitSpec::KIND && app.store().get(RESTORE_KEY).await?.is_some() {
                 let unit: Unit = new.typed().map_err(ApiError::internal)?;
-                let reason = "the unit was created in a restored store and may already have data".to_owned();
+                let reason =
+                    "the unit was created in a restored store and may already have data".to_owned();
                 new.status = json!(mark_stale(&unit.spec, &unit.status, reason, now));
             }
         }
@@ -221,12 +253,21 @@ impl AdmissionStep for Authorization {
             return Ok(());
         };
         let (action, name) = (Action::ResourcesWrite, name.to_owned());
-        let authz = AuthzRequest { caller: caller.clone(), action, kind: kind.info.plural.clone(), name };
+        let authz = AuthzRequest {
+            caller: caller.clone(),
+            action,
+            kind: kind.info.plural.clone(),
+            name,
+        };
         authz.authorize(app, AuthzResource::of(kind, new)).await?;
         let is_changed =
             |field: &&&str| new.spec.get(field) != old.as_ref().and_then(|old| old.spec.get(field));
-        let changed =
-            join(kind.privileged_fields.iter().filter(is_changed).map(|field| format!("spec.{field}")));
+        let changed = join(
+            kind.privileged_fields
+                .iter()
+                .filter(is_changed)
+                .map(|field| format!("spec.{field}")),
+        );
         if changed.is_empty() || caller.has_certificate() {
             return Ok(());
         }
@@ -243,7 +284,13 @@ struct Validation;
 #[async_trait]
 impl AdmissionStep for Validation {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
-        let AdmissionRequest { kind, name, old, new, .. } = &*request;
+        let AdmissionRequest {
+            kind,
+            name,
+            old,
+            new,
+            ..
+        } = &*request;
         if let Some(new) = new {
             let mut others = app.resource_set(kind.related, kind, name).await?;
             others.remove(&kind.info.kind, name);

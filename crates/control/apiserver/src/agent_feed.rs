@@ -74,41 +74,68 @@ impl Record {
             .inspect_err(|error| tracing::error!(%error, "omitting a record from a watch"))
             .ok()?;
         // Agents need neither of these large fields.
-        document.spec.as_object_mut().and_then(|spec| spec.remove("openapi"));
+        document
+            .spec
+            .as_object_mut()
+            .and_then(|spec| spec.remove("openapi"));
         if document.kind == ConfigSpec::KIND {
             document.status = json!({"history": []});
         }
-        let placements = document.status["placement"].as_object().into_iter().flat_map(|map| map.values());
-        let hosts =
-            placements.filter_map(|placement| placement["host"].as_str().map(str::to_owned)).collect();
+        let placements = document.status["placement"]
+            .as_object()
+            .into_iter()
+            .flat_map(|map| map.values());
+        let hosts = placements
+            .filter_map(|placement| placement["host"].as_str().map(str::to_owned))
+            .collect();
         // Instances on any host wait for the initialization.
         let is_initializing = document.status["phase"] == json!(Phase::Initializing);
         Some(Self {
             kind: document.kind.to_string(),
             json: serde_json::to_string(&document).ok()?,
-            unit: (document.kind == UnitSpec::KIND).then(|| (json!([document.spec, is_initializing]), hosts)),
+            unit: (document.kind == UnitSpec::KIND)
+                .then(|| (json!([document.spec, is_initializing]), hosts)),
         })
     }
 }
 
 impl FeedState {
     fn apply(&mut self, event: &Event, revision: Revision) {
-        let Some((_, name)) = event.key().split_once('/').filter(|(plural, _)| PLURALS.contains(plural))
+        let Some((_, name)) = event
+            .key()
+            .split_once('/')
+            .filter(|(plural, _)| PLURALS.contains(plural))
         else {
             return;
         };
         self.snapshot = None;
         let Event::Put(entry) = event else {
             if let Some(Record { kind, .. }) = self.records.remove(event.key()) {
-                let deleted = json!(Deleted { kind, name: name.to_owned(), revision });
-                self.publish(&encode("delete", Some(revision), &deleted.to_string()), None);
+                let deleted = json!(Deleted {
+                    kind,
+                    name: name.to_owned(),
+                    revision
+                });
+                self.publish(
+                    &encode("delete", Some(revision), &deleted.to_string()),
+                    None,
+                );
             }
             return;
         };
         let Some(new) = Record::of(entry) else { return };
-        let audience = match (self.records.get(&entry.key).and_then(|old| old.unit.as_ref()), &new.unit) {
+        let audience = match (
+            self.records
+                .get(&entry.key)
+                .and_then(|old| old.unit.as_ref()),
+            &new.unit,
+        ) {
             (Some((old_shared, old_hosts)), Some((shared, hosts))) if old_shared == shared => Some(
-                hosts.iter().chain(old_hosts.iter().filter(|host| !hosts.contains(host))).cloned().collect(),
+                hosts
+                    .iter()
+                    .chain(old_hosts.iter().filter(|host| !hosts.contains(host)))
+                    .cloned()
+                    .collect(),
             ),
             _ => None,
         };
@@ -128,14 +155,37 @@ impl FeedState {
 
 impl AgentFeed {
     /// A snapshot that is at least as new as this call, followed by the changes that concern `host`.
-    pub(crate) async fn subscribe(&self, store: &dyn Store, host: &str) -> ApiResult<mpsc::Receiver<Bytes>> {
+    pub(crate) async fn subscribe(
+        &self,
+        store: &dyn Store,
+        host: &str,
+    ) -> ApiResult<mpsc::Receiver<Bytes>> {
         let (current, mut revisions) = (store.revision().await?, self.revision.subscribe());
-        let caught_up = tokio::time::timeout(CATCH_UP_TIMEOUT, revisions.wait_for(|it| *it >= Some(current)));
-        let revision = caught_up.await.ok().and_then(|seen| *seen.ok()?).ok_or_else(store_unreachable)?;
-        let FeedState { records, snapshot, subscribers } = &mut *lock(&self.state);
+        let caught_up = tokio::time::timeout(
+            CATCH_UP_TIMEOUT,
+            revisions.wait_for(|it| *it >= Some(current)),
+        );
+        let revision = caught_up
+            .await
+            .ok()
+            .and_then(|seen| *seen.ok()?)
+            .ok_or_else(store_unreachable)?;
+        let FeedState {
+            records,
+            snapshot,
+            subscribers,
+        } = &mut *lock(&self.state);
         let snapshot = snapshot.get_or_insert_with(|| {
-            let items = records.values().map(|record| record.json.as_str()).collect::<Vec<_>>().join(",");
-            encode("snapshot", Some(revision), &format!(r#"{{"revision":{revision},"items":[{items}]}}"#))
+            let items = records
+                .values()
+                .map(|record| record.json.as_str())
+                .collect::<Vec<_>>()
+                .join(",");
+            encode(
+                "snapshot",
+                Some(revision),
+                &format!(r#"{{"revision":{revision},"items":[{items}]}}"#),
+            )
         });
         let (queue, events) = mpsc::channel(QUEUED_MAX);
         // The queue is new, so it has room.
@@ -158,7 +208,10 @@ impl AgentFeed {
         loop {
             let batch = watch.next().await?;
             let mut state = lock(&self.state);
-            batch.events.iter().for_each(|event| state.apply(event, batch.revision));
+            batch
+                .events
+                .iter()
+                .for_each(|event| state.apply(event, batch.revision));
             self.revision.send_replace(Some(batch.revision));
         }
     }
@@ -170,7 +223,10 @@ pub(crate) async fn run(app: App) {
     loop {
         let Err(error) = feed.follow(&**app.store()).await;
         if feed.revision.send_replace(None).is_some() {
-            tracing::warn!(error = chain(&error), "the store watch for agents failed; relisting");
+            tracing::warn!(
+                error = chain(&error),
+                "the store watch for agents failed; relisting"
+            );
         }
         lock(&feed.state).subscribers.clear();
         tokio::time::sleep(RELIST_DELAY).await;

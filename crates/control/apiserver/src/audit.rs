@@ -56,7 +56,11 @@ pub(crate) struct AuditLog {
 
 impl AuditLog {
     pub(crate) fn new(store: Arc<dyn Store>) -> Self {
-        Self { store, append_lock: Mutex::default(), quotas: std::sync::Mutex::default() }
+        Self {
+            store,
+            append_lock: Mutex::default(),
+            quotas: std::sync::Mutex::default(),
+        }
     }
 
     fn quotas(&self) -> MutexGuard<'_, BTreeMap<String, AuditQuota>> {
@@ -68,23 +72,37 @@ impl AuditLog {
         if event.via == AuthMethod::Certificate {
             return Ok(());
         }
-        let acquired = self.quotas().entry(quota_key(event).to_owned()).or_default().try_acquire(event.at);
+        let acquired = self
+            .quotas()
+            .entry(quota_key(event).to_owned())
+            .or_default()
+            .try_acquire(event.at);
         acquired.map_err(|wait| {
             let seconds = u32::try_from(wait.as_secs() + 1).unwrap_or(u32::MAX);
-            ApiError::retry_after(seconds, Code::TooManyRequests, "audit quota exceeded; retry later")
+            ApiError::retry_after(
+                seconds,
+                Code::TooManyRequests,
+                "audit quota exceeded; retry later",
+            )
         })
     }
 
     /// Returns the quota of a request that changed nothing.
     pub(crate) fn refund(&self, event: &AuditEvent) {
         if event.via != AuthMethod::Certificate {
-            self.quotas().entry(quota_key(event).to_owned()).or_default().refund();
+            self.quotas()
+                .entry(quota_key(event).to_owned())
+                .or_default()
+                .refund();
         }
     }
 
     /// Returns whether a denial gets its own entry. Otherwise [`Self::flush_summaries`] reports it.
     pub(crate) fn record_denial(&self, event: &AuditEvent) -> bool {
-        self.quotas().entry(quota_key(event).to_owned()).or_default().record_denial(event)
+        self.quotas()
+            .entry(quota_key(event).to_owned())
+            .or_default()
+            .record_denial(event)
     }
 
     /// Writes one summary entry per user whose denials exceeded the quota. Summaries pending at shutdown
@@ -92,7 +110,10 @@ impl AuditLog {
     pub(crate) async fn flush_summaries(&self, now: Timestamp) -> Result<()> {
         let due: Vec<AuditEvent> = {
             let mut quotas = self.quotas();
-            let due = quotas.values_mut().filter_map(|quota| quota.take_summary(now)).collect();
+            let due = quotas
+                .values_mut()
+                .filter_map(|quota| quota.take_summary(now))
+                .collect();
             quotas.retain(|_, quota| !quota.is_idle(now));
             due
         };
@@ -116,7 +137,9 @@ impl AuditLog {
     async fn write_to(&self, store: &dyn Store, txn: Txn, event: AuditEvent) -> Result<TxnOutcome> {
         let _lock = self.append_lock.lock().await;
         for _ in 0..ATTEMPTS {
-            let head = codec::read::<Head>(&*self.store, HEAD_KEY).await?.unwrap_or_default();
+            let head = codec::read::<Head>(&*self.store, HEAD_KEY)
+                .await?
+                .unwrap_or_default();
             let entry = head.value.next(event.clone());
             let mut txn = txn
                 .clone()
@@ -131,7 +154,9 @@ impl AuditLog {
                 outcome => return Ok(outcome),
             }
         }
-        Err(Error::Invalid { detail: "too many concurrent audit writes; nothing was changed".to_owned() })
+        Err(Error::Invalid {
+            detail: "too many concurrent audit writes; nothing was changed".to_owned(),
+        })
     }
 
     /// Returns up to `limit` matching entries below a sequence number, newest first.
@@ -141,12 +166,17 @@ impl AuditLog {
         limit: usize,
         matches: impl Fn(&Entry) -> bool,
     ) -> Result<Vec<Entry>> {
-        let newest = codec::read::<Head>(&*self.store, HEAD_KEY).await?.map_or(0, |head| head.value.seq);
+        let newest = codec::read::<Head>(&*self.store, HEAD_KEY)
+            .await?
+            .map_or(0, |head| head.value.seq);
         let mut next = before.map_or(newest, |before| newest.min(before.saturating_sub(1)));
         let mut entries = Vec::new();
         while next > 0 && next + RETAINED_MAX > newest && entries.len() < limit {
             let block = next / BLOCK;
-            let listing = self.store.list(&format!("{PREFIX}{block:0BLOCK_DIGITS$}")).await?;
+            let listing = self
+                .store
+                .list(&format!("{PREFIX}{block:0BLOCK_DIGITS$}"))
+                .await?;
             for entry in listing.entries.iter().rev() {
                 let entry: Entry = codec::decode(entry)?.value;
                 if entry.seq <= next && entries.len() < limit && matches(&entry) {
@@ -160,7 +190,13 @@ impl AuditLog {
 }
 
 /// The event of a successful request, without changed records.
-pub(crate) fn event(user: &str, via: AuthMethod, from: IpAddr, action: Action, object: &str) -> AuditEvent {
+pub(crate) fn event(
+    user: &str,
+    via: AuthMethod,
+    from: IpAddr,
+    action: Action,
+    object: &str,
+) -> AuditEvent {
     AuditEvent {
         at: Timestamp::now(),
         user: user.to_owned(),
@@ -190,7 +226,10 @@ pub(crate) struct AuditContext {
 impl AuditContext {
     /// Runs a handler, and returns whether it committed anything.
     pub(crate) async fn scope<T>(event: AuditEvent, handler: impl Future<Output = T>) -> (T, bool) {
-        let context = Arc::new(Self { event, written: AtomicBool::new(false) });
+        let context = Arc::new(Self {
+            event,
+            written: AtomicBool::new(false),
+        });
         let output = CONTEXT.scope(Arc::clone(&context), handler).await;
         (output, context.written.load(Ordering::Relaxed))
     }
@@ -200,20 +239,32 @@ impl AuditContext {
         let (mut before, mut after) = (Map::new(), Map::new());
         let mut event = self.event.clone();
         for write in &txn.writes {
-            let old = store.get(write.key()).await?.map(|entry| json(&entry.value));
+            let old = store
+                .get(write.key())
+                .await?
+                .map(|entry| json(&entry.value));
             let new = match write {
                 Write::Put { value, .. } | Write::Raise { value, .. } => Some(json(value)),
                 Write::Delete { .. } => None,
             };
-            event.approval = event.approval.or_else(|| approved_requester(old.as_ref(), new.as_ref()));
-            if new.as_ref().is_some_and(|new| new.pointer("/status/state") == Some(&Value::from(AWAITING))) {
+            event.approval = event
+                .approval
+                .or_else(|| approved_requester(old.as_ref(), new.as_ref()));
+            if new
+                .as_ref()
+                .is_some_and(|new| new.pointer("/status/state") == Some(&Value::from(AWAITING)))
+            {
                 AWAITING.clone_into(&mut event.result);
             }
             let (old, new) = difference(old, new);
             before.extend(old.map(|old| (write.key().to_owned(), old)));
             after.extend(new.map(|new| (write.key().to_owned(), new)));
         }
-        Ok(AuditEvent { before: Value::Object(before), after: Value::Object(after), ..event })
+        Ok(AuditEvent {
+            before: Value::Object(before),
+            after: Value::Object(after),
+            ..event
+        })
     }
 }
 
@@ -223,9 +274,15 @@ fn json(value: &[u8]) -> Value {
 
 /// The requester of the operation that this change approves, if any.
 fn approved_requester(old: Option<&Value>, new: Option<&Value>) -> Option<String> {
-    let approved = |record: &Value| record.pointer("/status/approval/by").is_some_and(Value::is_string);
+    let approved = |record: &Value| {
+        record
+            .pointer("/status/approval/by")
+            .is_some_and(Value::is_string)
+    };
     let new = new.filter(|new| approved(new) && !old.is_some_and(approved))?;
-    new.pointer("/spec/requested_by")?.as_str().map(str::to_owned)
+    new.pointer("/spec/requested_by")?
+        .as_str()
+        .map(str::to_owned)
 }
 
 /// Store layer that audits the writes of requests. The writes of controllers pass through.
@@ -242,7 +299,9 @@ impl StoreLayer for Audited {
     }
 
     async fn intercept(&self, txn: Txn) -> Result<TxnOutcome> {
-        let Ok(context) = CONTEXT.try_with(Arc::clone) else { return self.store.transact(txn).await };
+        let Ok(context) = CONTEXT.try_with(Arc::clone) else {
+            return self.store.transact(txn).await;
+        };
         let event = context.event_for(&*self.store, &txn).await?;
         let outcome = self.audit_log.write_to(&*self.store, txn, event).await?;
         if outcome.committed().is_some() {
@@ -262,7 +321,9 @@ mod tests {
     #[tokio::test]
     async fn summarizes_denials_over_quota() {
         let dir = tempfile::tempdir().unwrap();
-        let store = RedbStore::open(&dir.path().join("store.redb")).await.unwrap();
+        let store = RedbStore::open(&dir.path().join("store.redb"))
+            .await
+            .unwrap();
         let audit_log = AuditLog::new(Arc::new(store));
         let now = Timestamp::UNIX_EPOCH;
         let event = AuditEvent {
@@ -277,26 +338,58 @@ mod tests {
             approval: None,
             result: "identity.forbidden".to_owned(),
         };
-        let individual = (0..2_000).filter(|_| audit_log.record_denial(&event)).count();
+        let individual = (0..2_000)
+            .filter(|_| audit_log.record_denial(&event))
+            .count();
         audit_log.flush_summaries(now).await.unwrap();
-        assert_eq!(audit_log.read(None, 10, |_| true).await.unwrap(), [], "the quota is exhausted");
+        assert_eq!(
+            audit_log.read(None, 10, |_| true).await.unwrap(),
+            [],
+            "the quota is exhausted"
+        );
         for _ in 0..2 {
-            audit_log.flush_summaries(now + SignedDuration::from_mins(1)).await.unwrap();
+            audit_log
+                .flush_summaries(now + SignedDuration::from_mins(1))
+                .await
+                .unwrap();
             let entries = audit_log.read(None, 10, |_| true).await.unwrap();
             assert_eq!((entries.len(), entries[0].user.as_str()), (1, "li"));
-            assert_eq!(entries[0].after["denials"]["li audit.read identity.forbidden"], 2_000 - individual);
+            assert_eq!(
+                entries[0].after["denials"]["li audit.read identity.forbidden"],
+                2_000 - individual
+            );
         }
-        assert!(audit_log.reserve(&AuditEvent { user: "wang".to_owned(), ..event.clone() }).is_ok());
-        assert!(audit_log.reserve(&event).is_err_and(|error| error.0.retry_after.is_some()));
-        assert!(audit_log.reserve(&AuditEvent { via: AuthMethod::Certificate, ..event }).is_ok());
+        assert!(
+            audit_log
+                .reserve(&AuditEvent {
+                    user: "wang".to_owned(),
+                    ..event.clone()
+                })
+                .is_ok()
+        );
+        assert!(
+            audit_log
+                .reserve(&event)
+                .is_err_and(|error| error.0.retry_after.is_some())
+        );
+        assert!(
+            audit_log
+                .reserve(&AuditEvent {
+                    via: AuthMethod::Certificate,
+                    ..event
+                })
+                .is_ok()
+        );
     }
 
     #[test]
     fn approval_names_requester() {
-        let operation =
-            |by: Option<&str>| json!({"spec": {"requested_by": "li"}, "status": {"approval": {"by": by}}});
+        let operation = |by: Option<&str>| json!({"spec": {"requested_by": "li"}, "status": {"approval": {"by": by}}});
         let (requested, approved) = (operation(None), operation(Some("wang")));
-        assert_eq!(approved_requester(Some(&requested), Some(&approved)).as_deref(), Some("li"));
+        assert_eq!(
+            approved_requester(Some(&requested), Some(&approved)).as_deref(),
+            Some("li")
+        );
         assert_eq!(approved_requester(None, Some(&requested)), None);
         assert_eq!(
             approved_requester(Some(&approved), Some(&approved)),

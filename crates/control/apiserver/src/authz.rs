@@ -31,17 +31,30 @@ pub(crate) struct AuthzResource {
 
 impl AuthzResource {
     pub(crate) fn of(kind: &DynKind, document: &Document) -> Self {
-        Self { scope: (kind.scope)(document), labels: document.metadata.labels.clone() }
+        Self {
+            scope: (kind.scope)(document),
+            labels: document.metadata.labels.clone(),
+        }
     }
 
     async fn load(app: &App, plural: &str, name: &str) -> ApiResult<Option<Self>> {
-        let Some(kind) = app.kinds.get(plural) else { return Ok(None) };
-        Ok(app.document(kind, name).await?.map(|document| Self::of(kind, &document)))
+        let Some(kind) = app.kinds.get(plural) else {
+            return Ok(None);
+        };
+        Ok(app
+            .document(kind, name)
+            .await?
+            .map(|document| Self::of(kind, &document)))
     }
 
     /// Merges in the attributes of the scope's target.
     async fn resolve(mut self, app: &App) -> ApiResult<Self> {
-        if let Some((plural, name)) = self.scope.target.take().as_ref().and_then(|key| key.split_once('/'))
+        if let Some((plural, name)) = self
+            .scope
+            .target
+            .take()
+            .as_ref()
+            .and_then(|key| key.split_once('/'))
             && let Some(target) = Self::load(app, plural, name).await?
         {
             self.labels.extend(target.labels);
@@ -60,9 +73,9 @@ impl AuthzResource {
         name: Option<&str>,
     ) -> ApiResult<Option<String>> {
         match (self.labels.get(label), name) {
-            (None, Some(name)) => {
-                Ok(Self::load(app, plural, name).await?.and_then(|mut other| other.labels.remove(label)))
-            }
+            (None, Some(name)) => Ok(Self::load(app, plural, name)
+                .await?
+                .and_then(|mut other| other.labels.remove(label))),
             (own, _) => Ok(own.cloned()),
         }
     }
@@ -81,13 +94,20 @@ pub(crate) struct AuthzRequest {
 
 impl AuthzRequest {
     fn class(&self, app: &App) -> AccessClass {
-        app.kinds.get(&self.kind).map_or(AccessClass::Platform, |kind| kind.access)
+        app.kinds
+            .get(&self.kind)
+            .map_or(AccessClass::Platform, |kind| kind.access)
     }
 
     /// Authorizes the action on the object that the path names. If there is none and the check is `deferred`, the
     /// caller needs the permission in at least one scope.
     pub(crate) async fn authorize_path(&self, app: &App, deferred: bool) -> ApiResult<()> {
-        let Self { caller, action, kind, name } = self;
+        let Self {
+            caller,
+            action,
+            kind,
+            name,
+        } = self;
         if caller.machine.is_some() {
             return self.authorize(app, AuthzResource::default()).await;
         }
@@ -109,9 +129,12 @@ impl AuthzRequest {
             _ => false,
         };
         // Any user with access to the platform may manage their own tokens and withdraw their own requests.
-        Self { action: if is_own { Action::StatusRead } else { *action }, ..self.clone() }
-            .authorize(app, resource)
-            .await
+        Self {
+            action: if is_own { Action::StatusRead } else { *action },
+            ..self.clone()
+        }
+        .authorize(app, resource)
+        .await
     }
 
     /// The part of the collection on which the action is permitted. Fails if there is none.
@@ -119,16 +142,33 @@ impl AuthzRequest {
         let Err(denial) = self.authorize(app, AuthzResource::default()).await else {
             return Ok(Visibility::All);
         };
-        let Self { caller, action, kind, .. } = self;
+        let Self {
+            caller,
+            action,
+            kind,
+            ..
+        } = self;
         let class = match app.kinds.get(kind) {
             Some(registered) if kind != OperationSpec::PLURAL => registered.access,
             // Operations, watches, costs and the audit log mix the items of all tenants.
             _ => AccessClass::TenantAccount,
         };
         let is_permitted = |scope: &&str| {
-            let (tenant, owner) = (Some(tenancy::tenant(scope).to_owned()), Some((*scope).to_owned()));
-            let object = Object { kind: kind.clone(), class, tenant, owner, ..Object::default() };
-            app.policies.get().authorize(&caller.name, &caller.grants, *action, &object).is_ok()
+            let (tenant, owner) = (
+                Some(tenancy::tenant(scope).to_owned()),
+                Some((*scope).to_owned()),
+            );
+            let object = Object {
+                kind: kind.clone(),
+                class,
+                tenant,
+                owner,
+                ..Object::default()
+            };
+            app.policies
+                .get()
+                .authorize(&caller.name, &caller.grants, *action, &object)
+                .is_ok()
         };
         let scopes: Vec<String> = caller
             .grants
@@ -137,48 +177,98 @@ impl AuthzRequest {
             .filter(is_permitted)
             .map(str::to_owned)
             .collect();
-        if scopes.is_empty() { Err(denial) } else { Ok(Visibility::Scopes(scopes)) }
+        if scopes.is_empty() {
+            Err(denial)
+        } else {
+            Ok(Visibility::Scopes(scopes))
+        }
     }
 
     /// Authorizes the action on an object, in each of its zones.
     pub(crate) async fn authorize(&self, app: &App, resource: AuthzResource) -> ApiResult<()> {
-        let (Self { caller, action, kind, name }, mut class) = (self, self.class(app));
+        let (
+            Self {
+                caller,
+                action,
+                kind,
+                name,
+            },
+            mut class,
+        ) = (self, self.class(app));
         if let Some(machine) = &caller.machine {
             if !matches!(class, AccessClass::Platform | AccessClass::Workload) {
-                return Err(ApiError::new(Code::Forbidden, format!("{machine} has no access to {kind}")));
+                return Err(ApiError::new(
+                    Code::Forbidden,
+                    format!("{machine} has no access to {kind}"),
+                ));
             }
             return authorize_machine(machine, *action, name)
                 .map_err(|reason| ApiError::new(Code::Forbidden, reason));
         }
-        let key = resource.scope.target.clone().unwrap_or_else(|| format!("{kind}/{name}"));
+        let key = resource
+            .scope
+            .target
+            .clone()
+            .unwrap_or_else(|| format!("{kind}/{name}"));
         let owned = owned_name(&app.kinds, &key).filter(|name| !name.is_empty());
         if owned.is_some() && kind == OperationSpec::PLURAL {
             class = AccessClass::TenantAccount;
         }
         // Changing a scope takes a role in the enclosing one, so that administrators cannot raise their own quota.
-        let is_change =
-            matches!(action, Action::ResourcesWrite | Action::ResourcesDelete | Action::WorkloadsRestore);
-        let owner = if is_change { owned.and_then(tenancy::parent) } else { owned };
+        let is_change = matches!(
+            action,
+            Action::ResourcesWrite | Action::ResourcesDelete | Action::WorkloadsRestore
+        );
+        let owner = if is_change {
+            owned.and_then(tenancy::parent)
+        } else {
+            owned
+        };
         let resource = resource.resolve(app).await?;
-        let Scope { data_centers, application, .. } = &resource.scope;
+        let Scope {
+            data_centers,
+            application,
+            ..
+        } = &resource.scope;
         let application = application.as_ref().map(AsRef::as_ref);
         let tenant = match owned {
             Some(name) => Some(tenancy::tenant(name).to_owned()),
-            None => resource.label(app, TENANT_LABEL, ApplicationSpec::PLURAL, application).await?,
+            None => {
+                resource
+                    .label(app, TENANT_LABEL, ApplicationSpec::PLURAL, application)
+                    .await?
+            }
         };
         let mut zones = BTreeSet::new();
         for dc in data_centers {
-            zones.insert(resource.label(app, ZONE_LABEL, DataCenterSpec::PLURAL, Some(dc.as_str())).await?);
+            zones.insert(
+                resource
+                    .label(app, ZONE_LABEL, DataCenterSpec::PLURAL, Some(dc.as_str()))
+                    .await?,
+            );
         }
         if zones.is_empty() {
             zones.insert(resource.labels.get(ZONE_LABEL).cloned());
         }
         for zone in zones {
-            let (kind, name, data_centers, tenant) =
-                (kind.clone(), name.clone(), data_centers.clone(), tenant.clone());
-            let object =
-                Object { kind, name, data_centers, zone, tenant, class, owner: owner.map(str::to_owned) };
-            app.policies.get().authorize(&caller.name, &caller.grants, *action, &object)?;
+            let (kind, name, data_centers, tenant) = (
+                kind.clone(),
+                name.clone(),
+                data_centers.clone(),
+                tenant.clone(),
+            );
+            let object = Object {
+                kind,
+                name,
+                data_centers,
+                zone,
+                tenant,
+                class,
+                owner: owner.map(str::to_owned),
+            };
+            app.policies
+                .get()
+                .authorize(&caller.name, &caller.grants, *action, &object)?;
         }
         Ok(())
     }
@@ -193,15 +283,34 @@ pub async fn authorize(
     name: &str,
     scope: &Scope,
 ) -> ApiResult<()> {
-    let request =
-        AuthzRequest { caller: caller.clone(), action, kind: kind.to_owned(), name: name.to_owned() };
-    request.authorize(app, AuthzResource { scope: scope.clone(), labels: BTreeMap::new() }).await
+    let request = AuthzRequest {
+        caller: caller.clone(),
+        action,
+        kind: kind.to_owned(),
+        name: name.to_owned(),
+    };
+    request
+        .authorize(
+            app,
+            AuthzResource {
+                scope: scope.clone(),
+                labels: BTreeMap::new(),
+            },
+        )
+        .await
 }
 
 /// The resources of a kind that the caller may read. `kind` is a plural.
 pub(crate) async fn visibility(app: &App, caller: &Caller, kind: &str) -> ApiResult<Visibility> {
     let (caller, action, kind) = (caller.clone(), Action::ResourcesRead, kind.to_owned());
-    AuthzRequest { caller, action, kind, name: String::new() }.visibility(app).await
+    AuthzRequest {
+        caller,
+        action,
+        kind,
+        name: String::new(),
+    }
+    .visibility(app)
+    .await
 }
 
 /// The body of a request that names its own target. It is only accessible by authorizing that target.
@@ -218,7 +327,10 @@ impl UnauthorizedBody {
         scope: impl FnOnce(&T) -> ApiResult<Scope>,
     ) -> ApiResult<T> {
         let body = self.body.parse()?;
-        let resource = AuthzResource { scope: scope(&body)?, labels: BTreeMap::new() };
+        let resource = AuthzResource {
+            scope: scope(&body)?,
+            labels: BTreeMap::new(),
+        };
         self.request.authorize(app, resource).await.map(|()| body)
     }
 
@@ -230,8 +342,12 @@ impl UnauthorizedBody {
     ) -> ApiResult<T> {
         let body = self.body.parse()?;
         let scope = scope(&body)?;
-        let mut resource =
-            AuthzResource { scope: scope.clone(), labels: BTreeMap::new() }.resolve(app).await?;
+        let mut resource = AuthzResource {
+            scope: scope.clone(),
+            labels: BTreeMap::new(),
+        }
+        .resolve(app)
+        .await?;
         resource.scope.data_centers = scope.data_centers;
         self.request.authorize(app, resource).await.map(|()| body)
     }
@@ -251,7 +367,10 @@ impl<S: Send + Sync> FromRequest<S> for UnauthorizedBody {
             .extensions_mut()
             .remove()
             .ok_or_else(|| ApiError::new(Code::Internal, "the route is not deferred"))?;
-        Ok(Self { request, body: RawJson::from_request(http, state).await? })
+        Ok(Self {
+            request,
+            body: RawJson::from_request(http, state).await?,
+        })
     }
 }
 
@@ -275,7 +394,11 @@ fn authorize_machine(peer: &SpiffeId, action: Action, name: &str) -> Result<(), 
         Action::GatewaysReport => Machine::Gateway,
         Action::HostsJoin => Machine::Joiner,
         _ if peer.role() == Machine::Joiner => return Err(format!("{peer} may only join")),
-        _ => return Err(format!("{peer} is not a user, and {action} is restricted to users")),
+        _ => {
+            return Err(format!(
+                "{peer} is not a user, and {action} is restricted to users"
+            ));
+        }
     };
     let reports = matches!(action, Action::AgentsReport | Action::GatewaysReport);
     if peer.role() != role {
@@ -305,7 +428,9 @@ mod tests {
         ];
         let allowed = |action: Action, dc: &str| -> Vec<&str> {
             let name = |path: &str| format!("spiffe://p/{path}").parse::<SpiffeId>().unwrap();
-            all.into_iter().filter(|path| authorize_machine(&name(path), action, dc).is_ok()).collect()
+            all.into_iter()
+                .filter(|path| authorize_machine(&name(path), action, dc).is_ok())
+                .collect()
         };
         let readable = [
             Action::HealthRead,
@@ -320,11 +445,15 @@ mod tests {
         for action in Action::ALL.iter().copied() {
             let callers = allowed(action, "a");
             match action {
-                _ if readable.contains(&action) => assert_eq!(callers, all[..all.len() - 1], "{action}"),
+                _ if readable.contains(&action) => {
+                    assert_eq!(callers, all[..all.len() - 1], "{action}")
+                }
                 Action::HostsJoin => assert_eq!(callers, ["dc/a/joiner/t-1"]),
                 Action::AgentsReport => assert_eq!(callers, ["dc/a/agent"]),
                 Action::GatewaysReport => assert_eq!(callers, ["dc/a/gateway"]),
-                Action::CertificatesIssue => assert_eq!(allowed(action, ""), ["dc/a/agent", "dc/b/agent"]),
+                Action::CertificatesIssue => {
+                    assert_eq!(allowed(action, ""), ["dc/a/agent", "dc/b/agent"])
+                }
                 _ => assert_eq!(callers, [""; 0], "{action}"),
             }
         }

@@ -32,7 +32,8 @@ impl RawJson {
         let mut json = serde_json::Deserializer::from_slice(&self.0);
         let value = serde_path_to_error::deserialize(&mut json)
             .map_err(|error| vec![FieldError::from_serde("", &error)])?;
-        json.end().map_err(|error| ApiError::invalid(format!("after the document: {error}")))?;
+        json.end()
+            .map_err(|error| ApiError::invalid(format!("after the document: {error}")))?;
         Ok(value)
     }
 }
@@ -47,11 +48,21 @@ impl<S: Send + Sync> FromRequest<S> for RawJson {
                 "this route must read its body through UnauthorizedBody",
             ));
         }
-        let kind = request.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
-        let essence = kind.unwrap_or_default().split(';').next().unwrap_or_default().trim();
+        let kind = request
+            .headers()
+            .get(header::CONTENT_TYPE)
+            .and_then(|value| value.to_str().ok());
+        let essence = kind
+            .unwrap_or_default()
+            .split(';')
+            .next()
+            .unwrap_or_default()
+            .trim();
         // This also prevents CSRF: the media type requires a CORS preflight.
         if !essence.eq_ignore_ascii_case("application/json") {
-            return Err(ApiError::invalid("the body must be sent with Content-Type: application/json"));
+            return Err(ApiError::invalid(
+                "the body must be sent with Content-Type: application/json",
+            ));
         }
         read(request.into_body()).await.map(Self)
     }
@@ -61,13 +72,20 @@ impl<S: Send + Sync> FromRequest<S> for RawJson {
 pub async fn read(body: Body) -> ApiResult<Bytes> {
     match tokio::time::timeout(BODY_TIME_MAX, Limited::new(body, BODY_BYTES_MAX).collect()).await {
         Ok(Ok(body)) => Ok(body.to_bytes()),
-        Ok(Err(error)) if error.is::<LengthLimitError>() => {
-            Err(ApiError::new(Code::RequestTooLarge, format!("the body exceeds {BODY_BYTES_MAX} bytes")))
-        }
-        Ok(Err(_)) => Err(ApiError::new(Code::RequestIncomplete, "the body ended before it was complete")),
+        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(ApiError::new(
+            Code::RequestTooLarge,
+            format!("the body exceeds {BODY_BYTES_MAX} bytes"),
+        )),
+        Ok(Err(_)) => Err(ApiError::new(
+            Code::RequestIncomplete,
+            "the body ended before it was complete",
+        )),
         Err(_) => Err(ApiError::new(
             Code::RequestIncomplete,
-            format!("the body did not arrive within {} s", BODY_TIME_MAX.as_secs()),
+            format!(
+                "the body did not arrive within {} s",
+                BODY_TIME_MAX.as_secs()
+            ),
         )),
     }
 }
@@ -76,7 +94,10 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Json<T> {
     type Rejection = ApiError;
 
     async fn from_request(request: Request, state: &S) -> ApiResult<Self> {
-        RawJson::from_request(request, state).await?.parse().map(Self)
+        RawJson::from_request(request, state)
+            .await?
+            .parse()
+            .map(Self)
     }
 }
 
@@ -87,7 +108,8 @@ mod tests {
 
     #[test]
     fn errors_name_the_field() {
-        let detail = |text: &'static str| RawJson(text.into()).parse::<Move>().unwrap_err().0.detail;
+        let detail =
+            |text: &'static str| RawJson(text.into()).parse::<Move>().unwrap_err().0.detail;
         assert!(detail(r#"{"unit":"u","to":"UP"}"#).starts_with("to: \"UP\" is not a valid name"));
         assert!(detail(r#"{"unit":7,"to":"b"}"#).starts_with("unit:"));
         assert!(detail(r#"{"to":"b"}"#).starts_with("missing field `unit`"));

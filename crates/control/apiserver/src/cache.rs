@@ -6,7 +6,9 @@ use std::net::IpAddr;
 use dujiang_api::backend::{BackendSpec, EXTERNAL_SYSTEMS};
 use dujiang_api::host::{Host, HostSpec};
 use dujiang_api::operation::{Operation, OperationSpec};
-use dujiang_api::platform::{Application, ApplicationSpec, DataCenter, DataCenterSpec, TimingProfile};
+use dujiang_api::platform::{
+    Application, ApplicationSpec, DataCenter, DataCenterSpec, TimingProfile,
+};
 use dujiang_api::publication::{ApiSpec, SubscriptionSpec};
 use dujiang_api::status::Restored;
 use dujiang_api::unit::{Unit, UnitSpec};
@@ -63,8 +65,14 @@ pub struct ResourceCache {
 impl ResourceCache {
     /// Builds the cache from a listing of the whole store.
     pub fn of(listing: &Listing) -> Self {
-        let mut cache = Self { revision: listing.revision, ..Self::default() };
-        listing.entries.iter().for_each(|entry| cache.update(&entry.key, Some(entry)));
+        let mut cache = Self {
+            revision: listing.revision,
+            ..Self::default()
+        };
+        listing
+            .entries
+            .iter()
+            .for_each(|entry| cache.update(&entry.key, Some(entry)));
         cache
     }
 
@@ -75,7 +83,10 @@ impl ResourceCache {
 
     /// The control hosts.
     pub(crate) fn control_hosts(&self) -> impl Iterator<Item = &HostSpec> {
-        self.hosts.values().map(|host| &host.spec).filter(|host| host.control)
+        self.hosts
+            .values()
+            .map(|host| &host.spec)
+            .filter(|host| host.control)
     }
 
     /// Applies the changes of one revision.
@@ -99,51 +110,82 @@ impl ResourceCache {
 
     fn try_update(&mut self, key: &str, entry: Option<&Entry>) -> Result {
         match key.split_once('/') {
-            Some((DataCenterSpec::PLURAL, name)) => replace(&mut self.datacenters, name.parse()?, entry)?,
+            Some((DataCenterSpec::PLURAL, name)) => {
+                replace(&mut self.datacenters, name.parse()?, entry)?
+            }
             Some((HostSpec::PLURAL, name)) => replace(&mut self.hosts, name.parse()?, entry)?,
             Some((REVOKED_HOSTS, name)) => drop(self.revoked_hosts.insert(name.parse()?)),
-            Some((ApplicationSpec::PLURAL, name)) => replace(&mut self.applications, name.parse()?, entry)?,
+            Some((ApplicationSpec::PLURAL, name)) => {
+                replace(&mut self.applications, name.parse()?, entry)?
+            }
             Some((UnitSpec::PLURAL, name)) => replace(&mut self.units, name.parse()?, entry)?,
             Some((ApiSpec::PLURAL, name)) => {
                 replace(&mut self.apis, name.to_owned(), entry)?;
-                self.apis.entry(name.to_owned()).and_modify(|api| api.spec.openapi = None);
+                self.apis
+                    .entry(name.to_owned())
+                    .and_modify(|api| api.spec.openapi = None);
             }
             Some((SubscriptionSpec::PLURAL, name)) => {
                 replace(&mut self.subscriptions, name.to_owned(), entry)?;
             }
             Some((EXTERNAL_SYSTEMS, name)) => {
                 self.backends.remove(name);
-                let system =
-                    entry.map(codec::document).transpose()?.filter(|it| it.metadata.deleted_at.is_none());
+                let system = entry
+                    .map(codec::document)
+                    .transpose()?
+                    .filter(|it| it.metadata.deleted_at.is_none());
                 if let Some(ExternalSystem {
                     address,
-                    backend: Some(BackendSpec { port, prefixes, legacy_of }),
-                }) = system.map(|system| serde_json::from_value(system.spec)).transpose()?
+                    backend:
+                        Some(BackendSpec {
+                            port,
+                            prefixes,
+                            legacy_of,
+                        }),
+                }) = system
+                    .map(|system| serde_json::from_value(system.spec))
+                    .transpose()?
                 {
                     self.backends.insert(
                         name.to_owned(),
-                        BackendRoute { address: (address, port).into(), prefixes, legacy_of },
+                        BackendRoute {
+                            address: (address, port).into(),
+                            prefixes,
+                            legacy_of,
+                        },
                     );
                 }
             }
             Some((OperationSpec::PLURAL, name)) => {
                 let id: OperationId = name.parse()?;
                 replace(&mut self.operations, id.clone(), entry)?;
-                if self.operations.get(&id).is_some_and(|operation| operation.status.state.is_finished()) {
+                if self
+                    .operations
+                    .get(&id)
+                    .is_some_and(|operation| operation.status.state.is_finished())
+                {
                     self.operations.remove(&id);
                     self.finished.push_back(id);
-                    self.finished.drain(..self.finished.len().saturating_sub(FINISHED_MAX));
+                    self.finished
+                        .drain(..self.finished.len().saturating_sub(FINISHED_MAX));
                 }
             }
             Some((_, name)) if key.starts_with(users::PREFIX) => {
-                if entry.map(codec::decode::<User>).transpose()?.is_some_and(|user| user.value.disabled) {
+                if entry
+                    .map(codec::decode::<User>)
+                    .transpose()?
+                    .is_some_and(|user| user.value.disabled)
+                {
                     self.disabled_users.insert(name.to_owned());
                 } else {
                     self.disabled_users.remove(name);
                 }
             }
             None if key == RESTORE_KEY => {
-                self.restored = entry.map(codec::decode).transpose()?.map(|stored| stored.value);
+                self.restored = entry
+                    .map(codec::decode)
+                    .transpose()?
+                    .map(|stored| stored.value);
             }
             _ => {}
         }
@@ -158,7 +200,11 @@ struct ExternalSystem {
     backend: Option<BackendSpec>,
 }
 
-fn replace<I: Ord, K: Kind>(map: &mut BTreeMap<I, Object<K>>, id: I, entry: Option<&Entry>) -> Result {
+fn replace<I: Ord, K: Kind>(
+    map: &mut BTreeMap<I, Object<K>>,
+    id: I,
+    entry: Option<&Entry>,
+) -> Result {
     map.remove(&id);
     if let Some(entry) = entry {
         map.insert(id, resources::decode(entry)?);

@@ -35,20 +35,34 @@ pub struct Caller {
 
 impl Caller {
     /// Identifies the caller. Returns `None` for webhooks, and for logins and health probes without a certificate.
-    pub(crate) async fn authenticate(app: &App, parts: &Parts, action: Action) -> ApiResult<Option<Self>> {
+    pub(crate) async fn authenticate(
+        app: &App,
+        parts: &Parts,
+        action: Action,
+    ) -> ApiResult<Option<Self>> {
         if action == Action::WebhooksReceive {
             return Ok(None);
         }
         let no_session = || ApiError::new(Code::SessionRequired, "sign in with POST /v1/session");
-        let from = parts.extensions.get::<ClientAddr>().ok_or_else(no_session)?.0;
+        let from = parts
+            .extensions
+            .get::<ClientAddr>()
+            .ok_or_else(no_session)?
+            .0;
         let token = sessions::token_of(&parts.headers);
         let peer = parts.extensions.get::<Peer>().map(|peer| &peer.name);
-        let is_forwarded = peer.is_some_and(|id| id.role() == pki::Role::Control) && token.is_some();
+        let is_forwarded =
+            peer.is_some_and(|id| id.role() == pki::Role::Control) && token.is_some();
         if let Some(id) = peer.filter(|_| !is_forwarded) {
-            let (name, grants, machine) = match id.subject().filter(|_| id.role() == pki::Role::Operator) {
-                Some(name) => (name.to_owned(), Role::CERTIFICATE_ROLES.map(Grant::from).into(), None),
-                None => (id.to_string(), BTreeSet::new(), Some(id.clone())),
-            };
+            let (name, grants, machine) =
+                match id.subject().filter(|_| id.role() == pki::Role::Operator) {
+                    Some(name) => (
+                        name.to_owned(),
+                        Role::CERTIFICATE_ROLES.map(Grant::from).into(),
+                        None,
+                    ),
+                    None => (id.to_string(), BTreeSet::new(), Some(id.clone())),
+                };
             return Ok(Some(Self {
                 name,
                 grants,
@@ -61,48 +75,83 @@ impl Caller {
         if matches!(action, Action::SessionsCreate | Action::HealthRead) {
             return Ok(None);
         }
-        let (token, interactive) = (token.ok_or_else(no_session)?, sessions::is_interactive(&parts.headers));
-        let active = sessions::find(app.audit_log.store(), token, interactive, Timestamp::now()).await?;
+        let (token, interactive) = (
+            token.ok_or_else(no_session)?,
+            sessions::is_interactive(&parts.headers),
+        );
+        let active =
+            sessions::find(app.audit_log.store(), token, interactive, Timestamp::now()).await?;
         let active = active.ok_or_else(no_session)?;
         let forwarded_for = parts.headers.get(proxy::FROM).filter(|_| is_forwarded);
         Ok(Some(Self {
             name: active.name.clone(),
             grants: active.grants(),
-            via: if active.session.scope.is_some() { AuthMethod::Token } else { AuthMethod::Session },
-            from: forwarded_for.and_then(|value| value.to_str().ok()?.parse().ok()).unwrap_or(from),
+            via: if active.session.scope.is_some() {
+                AuthMethod::Token
+            } else {
+                AuthMethod::Session
+            },
+            from: forwarded_for
+                .and_then(|value| value.to_str().ok()?.parse().ok())
+                .unwrap_or(from),
             session: Some(active),
             machine: None,
         }))
     }
 
     /// Enforces the account state, the request rate limit and the CSRF token.
-    pub(crate) fn check_credentials(&self, app: &App, parts: &Parts, action: Action) -> ApiResult<()> {
+    pub(crate) fn check_credentials(
+        &self,
+        app: &App,
+        parts: &Parts,
+        action: Action,
+    ) -> ApiResult<()> {
         let Some(active) = &self.session else {
             let (cache, host) = (app.cache(), self.machine.as_ref().and_then(SpiffeId::host));
             if let Some(host) = host.filter(|host| cache.revoked_hosts.contains(*host)) {
-                return Err(ApiError::new(Code::Forbidden, format!("{host} was removed from the platform")));
+                return Err(ApiError::new(
+                    Code::Forbidden,
+                    format!("{host} was removed from the platform"),
+                ));
             }
             if cache.disabled_users.contains(&self.name) {
-                return Err(ApiError::new(Code::Forbidden, format!("{} is disabled", self.name)));
+                return Err(ApiError::new(
+                    Code::Forbidden,
+                    format!("{} is disabled", self.name),
+                ));
             }
             return Ok(());
         };
         if !app.limits.allow_request(&self.name, Timestamp::now()) {
-            return Err(ApiError::retry_after(1, Code::TooManyRequests, "request rate limit exceeded"));
+            return Err(ApiError::retry_after(
+                1,
+                Code::TooManyRequests,
+                "request rate limit exceeded",
+            ));
         }
         // Browsers attach cookies to cross-site requests, but not bearer tokens.
         let needs_csrf = self.via == AuthMethod::Session && !parts.method.is_safe();
         if needs_csrf
-            && parts.headers.get(CSRF_HEADER).is_none_or(|sent| *sent != sessions::csrf(&active.token))
+            && parts
+                .headers
+                .get(CSRF_HEADER)
+                .is_none_or(|sent| *sent != sessions::csrf(&active.token))
         {
             return Err(ApiError::new(
                 Code::CsrfMissing,
                 format!("send `csrf` from GET /v1/session as {CSRF_HEADER}"),
             ));
         }
-        let exempt = [Action::SessionsRead, Action::SessionsDelete, Action::PasswordsChange];
+        let exempt = [
+            Action::SessionsRead,
+            Action::SessionsDelete,
+            Action::PasswordsChange,
+        ];
         if active.user.value.must_change && !exempt.contains(&action) {
-            return Err(ApiError::new(Code::PasswordExpired, "change it with POST /v1/session/password"));
+            return Err(ApiError::new(
+                Code::PasswordExpired,
+                "change it with POST /v1/session/password",
+            ));
         }
         Ok(())
     }
@@ -110,7 +159,14 @@ impl Caller {
     /// The requester of an approved write. It has no roles, because the request was authorized when it was made.
     pub(crate) fn requester(name: &str) -> Self {
         let (grants, from) = (BTreeSet::new(), IpAddr::from([0, 0, 0, 0]));
-        Self { name: name.to_owned(), grants, via: AuthMethod::Session, from, session: None, machine: None }
+        Self {
+            name: name.to_owned(),
+            grants,
+            via: AuthMethod::Session,
+            from,
+            session: None,
+            machine: None,
+        }
     }
 
     /// Whether the caller administers the platform.
@@ -120,7 +176,9 @@ impl Caller {
 
     /// Whether the caller is a service account.
     pub fn is_service_account(&self) -> bool {
-        self.session.as_ref().is_some_and(|active| active.user.value.service)
+        self.session
+            .as_ref()
+            .is_some_and(|active| active.user.value.service)
     }
 
     /// Whether the caller presented a client certificate.
@@ -139,7 +197,10 @@ impl<S: Sync> FromRequestParts<S> for Operator {
     async fn from_request_parts(parts: &mut Parts, _: &S) -> ApiResult<Self> {
         match parts.extensions.get::<Caller>() {
             Some(caller) if !caller.grants.is_empty() => Ok(Self(caller.name.clone())),
-            _ => Err(ApiError::new(Code::Forbidden, "this request is restricted to users")),
+            _ => Err(ApiError::new(
+                Code::Forbidden,
+                "this request is restricted to users",
+            )),
         }
     }
 }
@@ -154,7 +215,10 @@ impl<S: Sync> FromRequestParts<S> for OperatorCertificate {
     async fn from_request_parts(parts: &mut Parts, _: &S) -> ApiResult<Self> {
         match parts.extensions.get::<Caller>() {
             Some(caller) if caller.has_certificate() && caller.machine.is_none() => Ok(Self),
-            _ => Err(ApiError::new(Code::Forbidden, "this request requires an operator certificate")),
+            _ => Err(ApiError::new(
+                Code::Forbidden,
+                "this request requires an operator certificate",
+            )),
         }
     }
 }

@@ -39,8 +39,17 @@ struct CellState {
 
 impl UnitCell {
     pub(crate) fn new(controller: ControllerState) -> Self {
-        let state = CellState { controller, committed: None, writing: None, write_sequence: 0 };
-        Self { write_lock: Arc::default(), state: Mutex::new(state), waiting: Mutex::default() }
+        let state = CellState {
+            controller,
+            committed: None,
+            writing: None,
+            write_sequence: 0,
+        };
+        Self {
+            write_lock: Arc::default(),
+            state: Mutex::new(state),
+            waiting: Mutex::default(),
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, CellState> {
@@ -64,7 +73,10 @@ impl UnitCell {
 
     /// Whether a later revision is known to be committed.
     pub fn is_newer_than(&self, revision: Revision) -> bool {
-        self.state().committed.as_ref().is_some_and(|committed| committed.metadata.revision > revision)
+        self.state()
+            .committed
+            .as_ref()
+            .is_some_and(|committed| committed.metadata.revision > revision)
     }
 
     /// Runs a decision; the caller must hold the write lock. Later grants take the resulting change into
@@ -104,7 +116,11 @@ impl UnitCell {
     /// Accepts a unit from the watch. It may be stale, so it only replaces an older revision.
     pub(crate) fn follow(&self, record: &Unit) {
         let mut state = self.state();
-        if state.committed.as_ref().is_some_and(|known| known.metadata.revision < record.metadata.revision) {
+        if state
+            .committed
+            .as_ref()
+            .is_some_and(|known| known.metadata.revision < record.metadata.revision)
+        {
             state.committed = Some(record.clone());
         }
     }
@@ -114,9 +130,12 @@ impl UnitCell {
         let mut state = self.state();
         let committed = state.committed.as_ref()?;
         let lease_ms = Timing::of(committed.status.timing).lease_ms;
-        let after = state.writing.as_ref().map(|status| Unit { status: status.clone(), ..committed.clone() });
-        let granted =
-            may_grant(committed, dc, epoch) && after.is_none_or(|after| may_grant(&after, dc, epoch));
+        let after = state.writing.as_ref().map(|status| Unit {
+            status: status.clone(),
+            ..committed.clone()
+        });
+        let granted = may_grant(committed, dc, epoch)
+            && after.is_none_or(|after| may_grant(&after, dc, epoch));
         if granted {
             state.controller.last_grant_ms = state.controller.last_grant_ms.max(now_ms);
         }
@@ -158,8 +177,14 @@ mod tests {
 
     /// Starts a write that changes the phase.
     fn change(cell: &UnitCell, unit: &Unit, phase: Phase) {
-        let status = UnitStatus { phase, ..unit.status.clone() };
-        let change = Change { status, operations: Vec::new() };
+        let status = UnitStatus {
+            phase,
+            ..unit.status.clone()
+        };
+        let change = Change {
+            status,
+            operations: Vec::new(),
+        };
         cell.decide(|_| Decision::Change(Box::new(change)));
     }
 
@@ -167,21 +192,44 @@ mod tests {
     fn grant_respects_write_in_flight() {
         let (cell, unit) = (UnitCell::new(ControllerState::new(0)), serving());
         let home = unit.status.home.clone();
-        assert!(cell.grant(&home, EPOCH, 10).is_none(), "nothing is known to be committed");
+        assert!(
+            cell.grant(&home, EPOCH, 10).is_none(),
+            "nothing is known to be committed"
+        );
         cell.finish_read(&unit, cell.start_read().unwrap());
         assert!(cell.grant(&home, EPOCH, 20).is_some());
         assert!(cell.grant(&fixture::dc("elsewhere"), EPOCH, 30).is_none());
 
-        change(&cell, &unit, Phase::Holding { to: fixture::dc("elsewhere") });
-        assert!(cell.grant(&home, EPOCH, 40).is_some(), "it keeps its lease whether that is written or not");
+        change(
+            &cell,
+            &unit,
+            Phase::Holding {
+                to: fixture::dc("elsewhere"),
+            },
+        );
+        assert!(
+            cell.grant(&home, EPOCH, 40).is_some(),
+            "it keeps its lease whether that is written or not"
+        );
         cell.finish_write(Some(unit.clone()));
         change(&cell, &unit, Phase::Electing);
-        assert!(cell.grant(&home, EPOCH, 50).is_none(), "it may be written already");
+        assert!(
+            cell.grant(&home, EPOCH, 50).is_none(),
+            "it may be written already"
+        );
         cell.finish_write(None);
-        assert!(cell.grant(&home, EPOCH, 60).is_none(), "the outcome is unknown");
+        assert!(
+            cell.grant(&home, EPOCH, 60).is_none(),
+            "the outcome is unknown"
+        );
         cell.decide(|controller| {
-            assert_eq!(controller.last_grant_ms, 40, "decisions count from the last one granted");
-            Decision::Keep { reason: String::new() }
+            assert_eq!(
+                controller.last_grant_ms, 40,
+                "decisions count from the last one granted"
+            );
+            Decision::Keep {
+                reason: String::new(),
+            }
         });
     }
 
@@ -196,10 +244,16 @@ mod tests {
         cell.finish_read(&read, token);
         cell.follow(&read);
         assert!(cell.grant(&read.status.home, EPOCH, 10).is_none());
-        assert!(cell.is_newer_than(read.metadata.revision) && !cell.is_newer_than(unit.metadata.revision));
+        assert!(
+            cell.is_newer_than(read.metadata.revision)
+                && !cell.is_newer_than(unit.metadata.revision)
+        );
         unit.metadata.revision = Revision(unit.metadata.revision.0 + 1);
         cell.follow(&unit);
-        assert!(!cell.is_newer_than(unit.metadata.revision) && cell.is_newer_than(read.metadata.revision));
+        assert!(
+            !cell.is_newer_than(unit.metadata.revision)
+                && cell.is_newer_than(read.metadata.revision)
+        );
     }
 
     #[test]
@@ -213,7 +267,10 @@ mod tests {
         for token in [before, during] {
             cell.finish_read(&unit, token);
             cell.follow(&unit);
-            assert!(cell.grant(&home, EPOCH, 10).is_none(), "the read may predate the election");
+            assert!(
+                cell.grant(&home, EPOCH, 10).is_none(),
+                "the read may predate the election"
+            );
         }
         cell.finish_read(&unit, cell.start_read().unwrap());
         assert!(

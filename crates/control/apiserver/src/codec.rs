@@ -22,17 +22,27 @@ pub async fn read<T: DeserializeOwned>(store: &dyn Store, key: &str) -> Result<O
 /// Decodes a record.
 pub fn decode<T: DeserializeOwned>(entry: &Entry) -> Result<Stored<T>> {
     match serde_json::from_slice(&entry.value) {
-        Ok(value) => Ok(Stored { value, revision: entry.revision }),
-        Err(error) => Err(Error::Corrupt { key: entry.key.clone(), detail: error.to_string() }),
+        Ok(value) => Ok(Stored {
+            value,
+            revision: entry.revision,
+        }),
+        Err(error) => Err(Error::Corrupt {
+            key: entry.key.clone(),
+            detail: error.to_string(),
+        }),
     }
 }
 
 /// Decodes a resource of any kind.
 pub fn document(entry: &Entry) -> Result<Document> {
-    Ok(decode::<Document>(entry)?.value.with_revision(entry.revision))
+    Ok(decode::<Document>(entry)?
+        .value
+        .with_revision(entry.revision))
 }
 
 /// Encodes a record.
 pub fn encode(value: &impl Serialize) -> Result<Vec<u8>> {
-    serde_json::to_vec(value).map_err(|error| Error::Invalid { detail: error.to_string() })
+    serde_json::to_vec(value).map_err(|error| Error::Invalid {
+        detail: error.to_string(),
+    })
 }

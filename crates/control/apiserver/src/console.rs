@@ -33,11 +33,23 @@ const HEADERS: [(HeaderName, HeaderValue); 6] = [
              connect-src 'self'; manifest-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'",
         ),
     ),
-    (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
+    (
+        header::X_CONTENT_TYPE_OPTIONS,
+        HeaderValue::from_static("nosniff"),
+    ),
     (header::X_FRAME_OPTIONS, HeaderValue::from_static("DENY")),
-    (header::REFERRER_POLICY, HeaderValue::from_static("no-referrer")),
-    (HeaderName::from_static("cross-origin-opener-policy"), HeaderValue::from_static("same-origin")),
-    (HeaderName::from_static("cross-origin-resource-policy"), HeaderValue::from_static("same-origin")),
+    (
+        header::REFERRER_POLICY,
+        HeaderValue::from_static("no-referrer"),
+    ),
+    (
+        HeaderName::from_static("cross-origin-opener-policy"),
+        HeaderValue::from_static("same-origin"),
+    ),
+    (
+        HeaderName::from_static("cross-origin-resource-policy"),
+        HeaderValue::from_static("same-origin"),
+    ),
 ];
 
 /// HSTS for one year (RFC 6797).
@@ -51,7 +63,8 @@ const API_PATHS: [&str; 4] = ["healthz", "readyz", "metrics", "openapi.json"];
 
 /// Adds the console to the API router.
 pub(crate) fn router(api: Router) -> Router {
-    api.layer(middleware::from_fn(static_files)).layer(middleware::from_fn(security_headers))
+    api.layer(middleware::from_fn(static_files))
+        .layer(middleware::from_fn(security_headers))
 }
 
 /// Like [`router`], for a TLS listener.
@@ -76,24 +89,32 @@ async fn security_headers(request: Request, next: Next) -> Response {
     let headers = response.headers_mut();
     headers.extend(HEADERS);
     // API responses are private and must not be cached.
-    headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
+    headers
+        .entry(header::CACHE_CONTROL)
+        .or_insert(HeaderValue::from_static("no-store"));
     response
 }
 
 /// Strips the `__Host-` prefix from cookies, and drops a session cookie that lacks it.
 fn host_cookies(headers: &HeaderMap) -> Option<HeaderValue> {
     let cookies = sessions::cookies(headers).filter_map(|(name, value)| {
-        let own = name.strip_prefix(HOST_PREFIX).or_else(|| (name != sessions::COOKIE).then_some(name))?;
+        let own = name
+            .strip_prefix(HOST_PREFIX)
+            .or_else(|| (name != sessions::COOKIE).then_some(name))?;
         Some(format!("{own}={value}"))
     });
-    HeaderValue::from_str(&cookies.collect::<Vec<_>>().join("; ")).ok().filter(|cookies| !cookies.is_empty())
+    HeaderValue::from_str(&cookies.collect::<Vec<_>>().join("; "))
+        .ok()
+        .filter(|cookies| !cookies.is_empty())
 }
 
 /// Adds HSTS and marks all cookies `Secure`.
 async fn require_tls(mut request: Request, next: Next) -> Response {
     let cookies = host_cookies(request.headers());
     request.headers_mut().remove(header::COOKIE);
-    request.headers_mut().extend(cookies.map(|cookies| (header::COOKIE, cookies)));
+    request
+        .headers_mut()
+        .extend(cookies.map(|cookies| (header::COOKIE, cookies)));
     let mut response = next.run(request).await;
     let headers = response.headers_mut();
     headers.insert(header::STRICT_TRANSPORT_SECURITY, HSTS);
@@ -119,35 +140,53 @@ fn file(method: &Method, path: &str, headers: &HeaderMap) -> Response {
         Some(asset) => (path, asset),
         // An asset of an older build must not receive the index page.
         None if path.starts_with(HASHED) => {
-            return ApiError::new(Code::RouteUnknown, format!("/{path} does not exist")).into_response();
+            return ApiError::new(Code::RouteUnknown, format!("/{path} does not exist"))
+                .into_response();
         }
         None => match Console::get(INDEX) {
             Some(page) => (INDEX, page),
             None => return (StatusCode::OK, Html(NOT_BUILT)).into_response(),
         },
     };
-    let cache = if name.starts_with(HASHED) { "public, max-age=31536000, immutable" } else { "no-cache" };
+    let cache = if name.starts_with(HASHED) {
+        "public, max-age=31536000, immutable"
+    } else {
+        "no-cache"
+    };
     let kind = asset.metadata.mimetype().to_owned();
     let response_headers = [
         (header::CONTENT_TYPE, kind),
         (header::CACHE_CONTROL, cache.to_owned()),
         (header::VARY, header::ACCEPT_ENCODING.to_string()),
     ];
-    let compressed = if accepts_gzip(headers) { Console::get(&format!("{name}{GZIP_SUFFIX}")) } else { None };
+    let compressed = if accepts_gzip(headers) {
+        Console::get(&format!("{name}{GZIP_SUFFIX}"))
+    } else {
+        None
+    };
     match compressed {
-        Some(compressed) => {
-            ([(header::CONTENT_ENCODING, "gzip")], response_headers, compressed.data).into_response()
-        }
+        Some(compressed) => (
+            [(header::CONTENT_ENCODING, "gzip")],
+            response_headers,
+            compressed.data,
+        )
+            .into_response(),
         None => (response_headers, asset.data).into_response(),
     }
 }
 
 /// Whether `Accept-Encoding` allows gzip.
 fn accepts_gzip(headers: &HeaderMap) -> bool {
-    let values = headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
+    let values = headers
+        .get_all(header::ACCEPT_ENCODING)
+        .iter()
+        .filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).any(|coding| {
         let (name, weight) = coding.split_once(';').unwrap_or((coding, "q=1"));
-        let weight = weight.trim().strip_prefix("q=").and_then(|weight| weight.parse::<f32>().ok());
+        let weight = weight
+            .trim()
+            .strip_prefix("q=")
+            .and_then(|weight| weight.parse::<f32>().ok());
         name.trim() == "gzip" && weight.is_some_and(|weight| weight > 0.0)
     })
 }
@@ -169,7 +208,11 @@ mod tests {
             ("identity", false),
             ("br, gzip;q=0", false),
         ] {
-            assert_eq!(accepts_gzip(&accept_encoding(accepted)), expected, "{accepted:?}");
+            assert_eq!(
+                accepts_gzip(&accept_encoding(accepted)),
+                expected,
+                "{accepted:?}"
+            );
         }
         assert!(!accepts_gzip(&HeaderMap::new()));
     }

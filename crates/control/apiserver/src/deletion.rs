@@ -9,8 +9,12 @@ use crate::state::App;
 
 /// Fails with 409 if the kind forbids the deletion or another resource depends on this one.
 pub(crate) async fn validate(app: &App, kind: &DynKind, document: &Document) -> ApiResult<()> {
-    let plurals: Vec<&str> =
-        app.kinds.dependent_kinds(kind).iter().map(|kind| kind.info.plural.as_str()).collect();
+    let plurals: Vec<&str> = app
+        .kinds
+        .dependent_kinds(kind)
+        .iter()
+        .map(|kind| kind.info.plural.as_str())
+        .collect();
     let others = app.resource_set(&plurals, kind, document.name()).await?;
     app.kinds
         .validate_deletion(kind, document, &others)
@@ -19,7 +23,10 @@ pub(crate) async fn validate(app: &App, kind: &DynKind, document: &Document) -> 
 
 /// Marks a resource as deleted.
 pub(crate) fn mark(mut document: Document) -> Document {
-    document.metadata.deleted_at.get_or_insert_with(Timestamp::now);
+    document
+        .metadata
+        .deleted_at
+        .get_or_insert_with(Timestamp::now);
     document
 }
 
@@ -32,5 +39,9 @@ pub(crate) fn is_complete(document: &Document) -> bool {
 pub(crate) fn store_or_remove(kind: &DynKind, document: &Document) -> ApiResult<Txn> {
     let key = kind.key(document.name());
     let txn = Txn::new().check(&*key, document.metadata.revision);
-    Ok(if is_complete(document) { txn.delete(key) } else { txn.put(key, resources::encode(document)?) })
+    Ok(if is_complete(document) {
+        txn.delete(key)
+    } else {
+        txn.put(key, resources::encode(document)?)
+    })
 }

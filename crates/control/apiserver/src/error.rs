@@ -29,7 +29,9 @@ pub enum Error {
     #[error("cannot create an HTTP client")]
     Client(#[source] reqwest::Error),
     /// The console would be served without TLS outside loopback.
-    #[error("cannot serve the console on {0} without TLS; use a loopback address or configure a certificate")]
+    #[error(
+        "cannot serve the console on {0} without TLS; use a loopback address or configure a certificate"
+    )]
     ConsoleExposed(SocketAddr),
     /// Installing the signal handlers failed.
     #[error("cannot install signal handlers")]
@@ -95,9 +97,10 @@ impl ApiError {
     fn of_read(error: &dujiang_store::Error) -> Self {
         use dujiang_store::Error as E;
         match error {
-            E::Compacted { oldest } => {
-                Self::new(Code::Compacted, format!("the oldest retained revision is {oldest}"))
-            }
+            E::Compacted { oldest } => Self::new(
+                Code::Compacted,
+                format!("the oldest retained revision is {oldest}"),
+            ),
             E::TooLarge { .. } => Self::new(Code::RequestTooLarge, error.to_string()),
             E::Invalid { .. } => Self::invalid(error.to_string()),
             E::Unavailable { .. } | E::Closed | E::Locked { .. } => {

@@ -55,7 +55,11 @@ impl Default for Extensions {
 
 impl Extensions {
     /// Adds a task that runs on every server and must never return.
-    pub fn task<F>(&mut self, name: &'static str, run: impl FnOnce(App) -> F + Send + 'static) -> &mut Self
+    pub fn task<F>(
+        &mut self,
+        name: &'static str,
+        run: impl FnOnce(App) -> F + Send + 'static,
+    ) -> &mut Self
     where
         F: Future<Output = ()> + Send + 'static,
     {

@@ -44,14 +44,23 @@ const FOLLOWER_ACTIONS: [Action; 12] = [
     Action::SecondFactorsChange,
 ];
 
-pub(crate) async fn filter(State(app): State<App>, request: Request, next: Next) -> ApiResult<Response> {
+pub(crate) async fn filter(
+    State(app): State<App>,
+    request: Request,
+    next: Next,
+) -> ApiResult<Response> {
     let Some(route) = request.extensions().get::<MatchedPath>().cloned() else {
         return Ok(next.run(request).await);
     };
     let (mut parts, mut body) = request.into_parts();
-    let endpoint = app.extension::<Endpoints>().get(&(parts.method.clone(), route.as_str().to_owned()));
+    let endpoint = app
+        .extension::<Endpoints>()
+        .get(&(parts.method.clone(), route.as_str().to_owned()));
     let Some(&Endpoint { mut action, mode }) = endpoint else {
-        return Err(ApiError::new(Code::MethodNotAllowed, format!("{} {}", parts.method, parts.uri.path())));
+        return Err(ApiError::new(
+            Code::MethodNotAllowed,
+            format!("{} {}", parts.method, parts.uri.path()),
+        ));
     };
     let deferred = mode == Mode::Deferred;
     let mut object = parts.uri.path().trim_start_matches("/v1/").to_owned();
@@ -62,18 +71,26 @@ pub(crate) async fn filter(State(app): State<App>, request: Request, next: Next)
     // A workflow with its own action is authorized and audited as that action on its target.
     if deferred && action == Action::OperationsCreate {
         let bytes = body::read(body).await?;
-        if let Some((own, target)) = operations::action_for(&app, &bytes).filter(|(own, _)| *own != action) {
+        if let Some((own, target)) =
+            operations::action_for(&app, &bytes).filter(|(own, _)| *own != action)
+        {
             object = format!("{}/{}", target.kind, target.name);
             (action, kind, name) = (own, target.kind, target.name);
         }
         body = bytes.into();
     }
     let event = audit::event(&caller.name, caller.via, caller.from, action, &object);
-    let authz = AuthzRequest { caller: caller.clone(), action, kind, name };
+    let authz = AuthzRequest {
+        caller: caller.clone(),
+        action,
+        kind,
+        name,
+    };
     let authorized = match caller.check_credentials(&app, &parts, action) {
-        Ok(()) if mode == Mode::Filtered => {
-            authz.visibility(&app).await.map(|visibility| drop(parts.extensions.insert(visibility)))
-        }
+        Ok(()) if mode == Mode::Filtered => authz
+            .visibility(&app)
+            .await
+            .map(|visibility| drop(parts.extensions.insert(visibility))),
         Ok(()) => authz.authorize_path(&app, deferred).await,
         denied => denied,
     };
@@ -90,7 +107,10 @@ pub(crate) async fn filter(State(app): State<App>, request: Request, next: Next)
     }
     parts.extensions.insert(caller.clone());
     let request = Request::from_parts(parts, body);
-    if !request.method().is_safe() && !FOLLOWER_ACTIONS.contains(&action) && app.leader.term().is_none() {
+    if !request.method().is_safe()
+        && !FOLLOWER_ACTIONS.contains(&action)
+        && app.leader.term().is_none()
+    {
         // A client certificate cannot be forwarded, and a request is forwarded at most once.
         let is_upload = route.as_str().ends_with(UPLOAD_SUFFIX);
         if caller.has_certificate() || request.headers().contains_key(proxy::FROM) || is_upload {
@@ -100,10 +120,15 @@ pub(crate) async fn filter(State(app): State<App>, request: Request, next: Next)
     }
     let response = run_audited(&app, action, event, request, next).await?;
     let media_type = response.headers().get(header::CONTENT_TYPE);
-    let is_stream = media_type.is_some_and(|value| value.as_bytes().starts_with(b"text/event-stream"));
+    let is_stream =
+        media_type.is_some_and(|value| value.as_bytes().starts_with(b"text/event-stream"));
     Ok(match caller.session.filter(|_| is_stream) {
-        Some(session) => response
-            .map(|body| Body::from_stream(body.into_data_stream().take_until(access_changed(app, session)))),
+        Some(session) => response.map(|body| {
+            Body::from_stream(
+                body.into_data_stream()
+                    .take_until(access_changed(app, session)),
+            )
+        }),
         None => response,
     })
 }
@@ -112,11 +137,16 @@ pub(crate) async fn filter(State(app): State<App>, request: Request, next: Next)
 async fn path_target(parts: &mut Parts, route: &str) -> ApiResult<(String, String)> {
     let params = Path::<BTreeMap<String, String>>::from_request_parts(parts, &()).await;
     let Path(mut params) = params.map_err(|error| ApiError::invalid(error.to_string()))?;
-    let kind = match route.strip_prefix("/v1/").and_then(|rest| rest.split('/').next()) {
+    let kind = match route
+        .strip_prefix("/v1/")
+        .and_then(|rest| rest.split('/').next())
+    {
         Some("{kind}") => params.remove("kind"),
         literal => literal.map(str::to_owned),
     };
-    let name = params.remove("name").or_else(|| params.into_values().next());
+    let name = params
+        .remove("name")
+        .or_else(|| params.into_values().next());
     Ok((kind.unwrap_or_default(), name.unwrap_or_default()))
 }
 
@@ -149,7 +179,17 @@ async fn run_audited(
     let (parts, body) = request.into_parts();
     let body = body::read(body).await?;
     event.after = redact(serde_json::from_slice(&body).unwrap_or_default());
-    match app.audit_log.write(Txn::new(), AuditEvent { result: STARTED.to_owned(), ..event.clone() }).await {
+    match app
+        .audit_log
+        .write(
+            Txn::new(),
+            AuditEvent {
+                result: STARTED.to_owned(),
+                ..event.clone()
+            },
+        )
+        .await
+    {
         Ok(_) => {}
         // A full store accepts no audit entry until it is compacted.
         Err(error) if action == Action::StoreCompact => {
@@ -158,7 +198,11 @@ async fn run_audited(
         Err(error) => return Err(ApiError::of_write(&error)),
     }
     let response = next.run(Request::from_parts(parts, body.into())).await;
-    if response.extensions().get().is_some_and(|ProblemCode(code)| *code == Code::Forbidden) {
+    if response
+        .extensions()
+        .get()
+        .is_some_and(|ProblemCode(code)| *code == Code::Forbidden)
+    {
         audit_denial(app, event, Code::Forbidden.as_str()).await;
     }
     Ok(response)
@@ -166,7 +210,10 @@ async fn run_audited(
 
 /// Audits a failed request on a best-effort basis.
 async fn audit_denial(app: &App, event: AuditEvent, code: &str) {
-    let event = AuditEvent { result: code.to_owned(), ..event };
+    let event = AuditEvent {
+        result: code.to_owned(),
+        ..event
+    };
     if app.audit_log.record_denial(&event)
         && let Err(error) = app.audit_log.write(Txn::new(), event).await
     {
@@ -178,7 +225,8 @@ async fn audit_denial(app: &App, event: AuditEvent, code: &str) {
 async fn access_changed(app: App, opened: sessions::ActiveSession) {
     loop {
         tokio::time::sleep(SESSION_CHECK_INTERVAL).await;
-        if let Ok(current) = sessions::lookup(app.audit_log.store(), &opened.token, Timestamp::now()).await
+        if let Ok(current) =
+            sessions::lookup(app.audit_log.store(), &opened.token, Timestamp::now()).await
             && current.is_none_or(|current| current.user.value.roles != opened.user.value.roles)
         {
             return;

@@ -28,17 +28,32 @@ fn resource<K: Kind>(name: &str, spec: Value) -> Object<K> {
 }
 
 pub(crate) fn cache() -> ResourceCache {
-    let mut cache = ResourceCache { revision: Revision(10), ..ResourceCache::default() };
-    for (name, network) in [("a", "127.0.11.0/24"), ("b", "127.0.12.0/24"), ("c", "127.0.13.0/24")] {
-        let spec = json!({"region": "r", "network": network, "gateway": {"port": 8080, "threads": 1}});
+    let mut cache = ResourceCache {
+        revision: Revision(10),
+        ..ResourceCache::default()
+    };
+    for (name, network) in [
+        ("a", "127.0.11.0/24"),
+        ("b", "127.0.12.0/24"),
+        ("c", "127.0.13.0/24"),
+    ] {
+        let spec =
+            json!({"region": "r", "network": network, "gateway": {"port": 8080, "threads": 1}});
         cache.datacenters.insert(dc(name), resource(name, spec));
-        cache
-            .hosts
-            .insert(host(name), resource(name, json!({"dc": name, "address": network.replace("0/24", "1")})));
+        cache.hosts.insert(
+            host(name),
+            resource(
+                name,
+                json!({"dc": name, "address": network.replace("0/24", "1")}),
+            ),
+        );
     }
     let all = ["a", "b", "c"];
-    let spec = json!({"command": "shop", "data_centers": all, "instances": 2, "port": 9000, "routes": []});
-    cache.applications.insert("shop".parse().unwrap(), resource("shop", spec));
+    let spec =
+        json!({"command": "shop", "data_centers": all, "instances": 2, "port": 9000, "routes": []});
+    cache
+        .applications
+        .insert("shop".parse().unwrap(), resource("shop", spec));
     let spec = json!({"application": "shop", "home": "a", "replicas": all, "slots": ["0-99"],
         "durability": "synchronous", "port": 5401});
     let mut unit: Unit = resource("unit-1", spec);

@@ -48,13 +48,22 @@ pub(crate) fn check(
     match &token.used {
         None => Ok(Usage::First),
         Some(used) if used.request == digest(request) => Ok(Usage::Repeated),
-        Some(used) => Err(format!("the token was used at {:.0}; it works once", used.at)),
+        Some(used) => Err(format!(
+            "the token was used at {:.0}; it works once",
+            used.at
+        )),
     }
 }
 
 /// Marks the token as used.
 pub(crate) fn mark_used(token: JoinToken, request: &str, at: Timestamp) -> JoinToken {
-    JoinToken { used: Some(TokenUse { at, request: digest(request) }), ..token }
+    JoinToken {
+        used: Some(TokenUse {
+            at,
+            request: digest(request),
+        }),
+        ..token
+    }
 }
 
 /// Whether the record can be deleted.
@@ -65,18 +74,28 @@ pub(crate) fn is_past_retention(token: &JoinToken, now: Timestamp) -> bool {
 /// Reads a token, or fails with 404.
 pub(crate) async fn require(app: &App, id: &str) -> ApiResult<Stored<JoinToken>> {
     let entry = app.entry(PREFIX.trim_end_matches('/'), id).await?;
-    Ok(codec::decode(&entry.ok_or_else(|| ApiError::not_found("token", id))?)?)
+    Ok(codec::decode(
+        &entry.ok_or_else(|| ApiError::not_found("token", id))?,
+    )?)
 }
 
 /// The transaction that writes a token if it still has `revision`.
 pub(crate) fn save(token: &JoinToken, revision: Revision) -> ApiResult<Txn> {
-    Ok(Txn::new().check(key(&token.id), revision).put(key(&token.id), codec::encode(token)?))
+    Ok(Txn::new()
+        .check(key(&token.id), revision)
+        .put(key(&token.id), codec::encode(token)?))
 }
 
 /// The transaction that makes an approved token usable.
 pub(crate) async fn approve(app: &App, id: &str) -> ApiResult<Txn> {
     let Stored { value, revision } = require(app, id).await?;
-    save(&JoinToken { pending_approval: None, ..value }, revision)
+    save(
+        &JoinToken {
+            pending_approval: None,
+            ..value
+        },
+        revision,
+    )
 }
 
 #[cfg(test)]
@@ -98,13 +117,32 @@ mod tests {
             used: None,
         };
         assert_eq!(check(&token, &a, "one", at(59)), Ok(Usage::First));
-        assert!(check(&token, &b, "one", at(59)).unwrap_err().contains("for a, not for b"));
-        assert!(check(&token, &a, "one", at(60)).unwrap_err().contains("expired"));
-        let unapproved = JoinToken { pending_approval: Some("join-a-1".to_owned()), ..token.clone() };
-        assert!(check(&unapproved, &a, "one", at(59)).unwrap_err().contains("join-a-1"));
+        assert!(
+            check(&token, &b, "one", at(59))
+                .unwrap_err()
+                .contains("for a, not for b")
+        );
+        assert!(
+            check(&token, &a, "one", at(60))
+                .unwrap_err()
+                .contains("expired")
+        );
+        let unapproved = JoinToken {
+            pending_approval: Some("join-a-1".to_owned()),
+            ..token.clone()
+        };
+        assert!(
+            check(&unapproved, &a, "one", at(59))
+                .unwrap_err()
+                .contains("join-a-1")
+        );
         let used = mark_used(token, "one", at(5));
         assert_eq!(check(&used, &a, "one", at(59)), Ok(Usage::Repeated));
-        assert!(check(&used, &a, "two", at(59)).unwrap_err().contains("works once"));
+        assert!(
+            check(&used, &a, "two", at(59))
+                .unwrap_err()
+                .contains("works once")
+        );
         assert!(check(&used, &a, "one", at(60)).is_err());
         assert!(
             !is_past_retention(&used, at(61))

@@ -53,10 +53,27 @@ impl Leader {
     /// With an embedded store this server is the leader from the start.
     pub(crate) fn new(store: Arc<dyn Store>, name: String, started: Instant) -> Arc<Self> {
         let standalone = !store.is_shared();
-        let leadership = if standalone { Leadership::standalone() } else { Leadership::default() };
-        let leader = if standalone { name.clone() } else { String::new() };
-        let state = Mutex::new(State { leadership, leader, last_contact: Instant::now() });
-        Arc::new(Self { store, name, started, state })
+        let leadership = if standalone {
+            Leadership::standalone()
+        } else {
+            Leadership::default()
+        };
+        let leader = if standalone {
+            name.clone()
+        } else {
+            String::new()
+        };
+        let state = Mutex::new(State {
+            leadership,
+            leader,
+            last_contact: Instant::now(),
+        });
+        Arc::new(Self {
+            store,
+            name,
+            started,
+            state,
+        })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -82,7 +99,9 @@ impl Leader {
     pub(crate) fn fencing_token(&self) -> FencingToken {
         match self.term() {
             None => FencingToken::Lost,
-            Some(term) => term_check(term).map_or(FencingToken::Exclusive, FencingToken::Conditional),
+            Some(term) => {
+                term_check(term).map_or(FencingToken::Exclusive, FencingToken::Conditional)
+            }
         }
     }
 
@@ -103,8 +122,9 @@ impl Leader {
         };
         let mut state = self.state();
         state.last_contact = Instant::now();
-        state.leader =
-            entry(LEADER_KEY).map_or_else(String::new, |e| String::from_utf8_lossy(&e.value).into_owned());
+        state.leader = entry(LEADER_KEY).map_or_else(String::new, |e| {
+            String::from_utf8_lossy(&e.value).into_owned()
+        });
         (record, state.leadership.read(record, self.now_ms()))
     }
 
@@ -117,7 +137,9 @@ impl Leader {
                         return record;
                     }
                 }
-                Err(error) => tracing::debug!(error = chain(&error), "cannot read the election state"),
+                Err(error) => {
+                    tracing::debug!(error = chain(&error), "cannot read the election state")
+                }
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -126,7 +148,9 @@ impl Leader {
     /// The leases that a new leader must assume to be outstanding.
     pub(crate) fn previous_term(&self) -> PreviousLeader {
         let state = self.state();
-        state.leadership.previous_leader(state.leader.clone(), self.now_ms())
+        state
+            .leadership
+            .previous_leader(state.leader.clone(), self.now_ms())
     }
 
     /// The duration, at most `lease_ms`, of a lease granted now to a primary in `home`.
@@ -165,7 +189,9 @@ impl Leader {
     /// Sends heartbeats until another server is elected. They are pipelined, so that the term survives a slow
     /// network.
     pub(crate) async fn send_heartbeats(&self) {
-        let Some(term) = self.state().leadership.leads(0) else { return };
+        let Some(term) = self.state().leadership.leads(0) else {
+            return;
+        };
         let mut in_flight = FuturesUnordered::new();
         let mut next = tokio::time::interval(HEARTBEAT_INTERVAL);
         next.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -188,14 +214,19 @@ impl Leader {
     /// Ends this server's term. Another server takes over after the election timeout.
     pub(crate) fn resign(&self) {
         self.state().leadership.lost();
-        tracing::warn!(server = self.name, "resigned as leader because the controllers are stalled");
+        tracing::warn!(
+            server = self.name,
+            "resigned as leader because the controllers are stalled"
+        );
     }
 
     /// Sends one heartbeat. Returns `false` if another server was elected.
     async fn heartbeat(&self, term: Revision) -> bool {
         let sent_ms = self.now_ms();
         // Heartbeats may be reordered; the highest value wins.
-        let txn = Txn::new().check(LEADER_KEY, term).raise(HEARTBEAT_KEY, stamp());
+        let txn = Txn::new()
+            .check(LEADER_KEY, term)
+            .raise(HEARTBEAT_KEY, stamp());
         match timeout(HEARTBEAT_TIMEOUT, self.store.transact(txn)).await {
             Ok(Ok(TxnOutcome::Committed(_))) => {
                 let mut state = self.state();
@@ -212,14 +243,18 @@ impl Leader {
 
 /// The heartbeat value: zero-padded `CLOCK_BOOTTIME` milliseconds, which include time in suspend.
 fn stamp() -> String {
-    let now = clock_gettime(ClockId::CLOCK_BOOTTIME).expect("CLOCK_BOOTTIME exists since Linux 2.6.39");
+    let now =
+        clock_gettime(ClockId::CLOCK_BOOTTIME).expect("CLOCK_BOOTTIME exists since Linux 2.6.39");
     format!("{:020}", Duration::from(now).as_millis())
 }
 
 /// The check that binds a write to the term in which it was decided, in case the server was deposed and
 /// re-elected.
 pub fn term_check(term: Revision) -> Option<Check> {
-    (term != Revision(0)).then(|| Check { key: LEADER_KEY.to_owned(), revision: term })
+    (term != Revision(0)).then(|| Check {
+        key: LEADER_KEY.to_owned(),
+        revision: term,
+    })
 }
 
 /// Milliseconds from one instant to another; 0 if `to` is earlier.

@@ -76,12 +76,24 @@ impl Metrics {
     pub(crate) fn into_registry(self) -> Registry {
         let mut registry = Registry::with_prefix("dujiang_control");
         registry.register("http_requests", "HTTP requests served", self.requests);
-        registry.register("http_request_duration_seconds", "HTTP request latency", self.request_seconds);
-        registry.register("leases_granted", "Leases granted to primaries", self.leases_granted);
+        registry.register(
+            "http_request_duration_seconds",
+            "HTTP request latency",
+            self.request_seconds,
+        );
+        registry.register(
+            "leases_granted",
+            "Leases granted to primaries",
+            self.leases_granted,
+        );
         registry.register("watches", "Open event streams", self.streams);
         registry.register("connections", "Open connections", self.connections);
         registry.register("unit_changes", "Committed unit updates", self.changes);
-        registry.register("unit_conflicts", "Unit updates that failed a revision check", self.conflicts);
+        registry.register(
+            "unit_conflicts",
+            "Unit updates that failed a revision check",
+            self.conflicts,
+        );
         registry.register(
             "drill_failed_timestamp_seconds",
             "Time of the last failed drill",

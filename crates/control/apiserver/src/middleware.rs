@@ -30,7 +30,11 @@ pub(crate) async fn access_log(State(app): State<App>, request: Request, next: N
     let started = Instant::now();
     let method = request.method().clone();
     let path = request.uri().path().to_owned();
-    let route = request.extensions().get::<MatchedPath>().map_or("none", MatchedPath::as_str).to_owned();
+    let route = request
+        .extensions()
+        .get::<MatchedPath>()
+        .map_or("none", MatchedPath::as_str)
+        .to_owned();
     let response = next.run(request).await;
     let status = response.status().as_u16();
     let seconds = started.elapsed().as_secs_f64();
@@ -44,7 +48,11 @@ pub(crate) async fn access_log(State(app): State<App>, request: Request, next: N
     } else {
         tracing::info!(%method, path, status, ms, "request");
     }
-    let labels = RequestLabels { method: method_label(&method), route, status };
+    let labels = RequestLabels {
+        method: method_label(&method),
+        route,
+        status,
+    };
     app.metrics.requests.get_or_create(&labels).inc();
     app.metrics.request_seconds.observe(seconds);
     response
@@ -66,17 +74,31 @@ fn method_label(method: &Method) -> &'static str {
 /// early. Responds with an error on timeout or panic.
 ///
 /// Connections are served on the lease thread. Only the reports of agents, which renew leases, are also handled there.
-pub(crate) async fn run_to_completion(State(app): State<App>, request: Request, next: Next) -> Response {
+pub(crate) async fn run_to_completion(
+    State(app): State<App>,
+    request: Request,
+    next: Next,
+) -> Response {
     let time_max = time_max(&request);
-    let renews_leases =
-        request.extensions().get::<MatchedPath>().is_some_and(|route| route.as_str() == AGENT_REPORT_ROUTE);
+    let renews_leases = request
+        .extensions()
+        .get::<MatchedPath>()
+        .is_some_and(|route| route.as_str() == AGENT_REPORT_ROUTE);
     let handler = next.run(request);
-    let handler = if renews_leases { tokio::spawn(handler) } else { app.workers.spawn(handler) };
+    let handler = if renews_leases {
+        tokio::spawn(handler)
+    } else {
+        app.workers.spawn(handler)
+    };
     match tokio::time::timeout(time_max, handler).await {
         Ok(Ok(response)) => response,
         Ok(Err(error)) => {
             tracing::error!(%error, "a handler panicked");
-            ApiError::new(Code::Internal, "the request handler panicked; see the server log").into_response()
+            ApiError::new(
+                Code::Internal,
+                "the request handler panicked; see the server log",
+            )
+            .into_response()
         }
         Err(_) => {
             let detail = format!("the request timed out after {} s", time_max.as_secs());
@@ -87,7 +109,11 @@ pub(crate) async fn run_to_completion(State(app): State<App>, request: Request, 
 
 /// Application reports and uploads get a longer timeout.
 fn time_max(request: &Request) -> Duration {
-    match request.extensions().get::<MatchedPath>().map(MatchedPath::as_str) {
+    match request
+        .extensions()
+        .get::<MatchedPath>()
+        .map(MatchedPath::as_str)
+    {
         Some(route) if route.ends_with("/reports/{report}") => REPORT_TIME_MAX,
         Some(route) if route.ends_with(UPLOAD_SUFFIX) => UPLOAD_TIME_MAX,
         _ => REQUEST_TIME_MAX,
@@ -101,11 +127,16 @@ pub(crate) async fn as_problem(request: Request, next: Next) -> Response {
     }
     let response = next.run(request).await;
     let status = response.status();
-    let is_problem = response.headers().get(header::CONTENT_TYPE).is_some_and(|v| v == PROBLEM_MEDIA_TYPE);
+    let is_problem = response
+        .headers()
+        .get(header::CONTENT_TYPE)
+        .is_some_and(|v| v == PROBLEM_MEDIA_TYPE);
     if is_problem || !(status.is_client_error() || status.is_server_error()) {
         return response;
     }
-    let body = axum::body::to_bytes(response.into_body(), DETAIL_BYTES_MAX).await.unwrap_or_default();
+    let body = axum::body::to_bytes(response.into_body(), DETAIL_BYTES_MAX)
+        .await
+        .unwrap_or_default();
     let detail = String::from_utf8_lossy(&body).into_owned();
     let code = match status {
         StatusCode::NOT_FOUND => Code::RouteUnknown,
@@ -120,10 +151,16 @@ pub(crate) async fn as_problem(request: Request, next: Next) -> Response {
 pub(crate) async fn not_found(request: Request) -> ApiError {
     ApiError::new(
         Code::RouteUnknown,
-        format!("{} does not exist; /openapi.json lists all paths", request.uri().path()),
+        format!(
+            "{} does not exist; /openapi.json lists all paths",
+            request.uri().path()
+        ),
     )
 }
 
 pub(crate) async fn method_not_allowed(request: Request) -> ApiError {
-    ApiError::new(Code::MethodNotAllowed, format!("{} {}", request.method(), request.uri().path()))
+    ApiError::new(
+        Code::MethodNotAllowed,
+        format!("{} {}", request.method(), request.uri().path()),
+    )
 }

@@ -83,7 +83,11 @@ impl Mirror {
                     Event::Put(entry) => Some(codec::document(entry).ok()?),
                     Event::Delete { .. } => None,
                 };
-                Some(Update { plural, name: name.to_owned(), document })
+                Some(Update {
+                    plural,
+                    name: name.to_owned(),
+                    document,
+                })
             };
             let updates: Vec<Update> = batch.events.iter().filter_map(update).collect();
             if !updates.is_empty() {

@@ -57,7 +57,14 @@ impl Observed {
         let Some(latest) = self.agents.get_mut(host) else {
             let ended_sessions = VecDeque::new();
             self.transitions.record(None, &report, Timestamp::now());
-            self.agents.insert(host.clone(), AgentObservation { report, at, ended_sessions });
+            self.agents.insert(
+                host.clone(),
+                AgentObservation {
+                    report,
+                    at,
+                    ended_sessions,
+                },
+            );
             return true;
         };
         let same = latest.report.session == report.session;
@@ -67,12 +74,15 @@ impl Observed {
             return false;
         }
         if !same {
-            latest.ended_sessions.push_back(latest.report.session.clone());
+            latest
+                .ended_sessions
+                .push_back(latest.report.session.clone());
             if latest.ended_sessions.len() > ENDED_SESSIONS_MAX {
                 latest.ended_sessions.pop_front();
             }
         }
-        self.transitions.record(Some(&latest.report), &report, Timestamp::now());
+        self.transitions
+            .record(Some(&latest.report), &report, Timestamp::now());
         (latest.report, latest.at) = (report, at);
         true
     }
@@ -84,12 +94,33 @@ impl Observed {
 
     /// Updates the WAL progress of placed replicas from an agent's latest report.
     pub(crate) fn update_progress(&mut self, host: &HostId, cache: &ResourceCache, now_ms: u64) {
-        let Some(latest) = self.agents.get(host) else { return };
-        let is_placed =
-            |unit| cache.units.get(unit).is_some_and(|unit| unit.status.placement_on(host).is_some());
-        for (unit, report) in latest.report.units.iter().filter(|(unit, _)| is_placed(*unit)) {
-            let stats = latest.report.replica_stats.get(unit).copied().unwrap_or_default();
-            self.progress.entry(unit.clone()).or_default().observe(&latest.report.dc, report, &stats, now_ms);
+        let Some(latest) = self.agents.get(host) else {
+            return;
+        };
+        let is_placed = |unit| {
+            cache
+                .units
+                .get(unit)
+                .is_some_and(|unit| unit.status.placement_on(host).is_some())
+        };
+        for (unit, report) in latest
+            .report
+            .units
+            .iter()
+            .filter(|(unit, _)| is_placed(*unit))
+        {
+            let stats = latest
+                .report
+                .replica_stats
+                .get(unit)
+                .copied()
+                .unwrap_or_default();
+            self.progress.entry(unit.clone()).or_default().observe(
+                &latest.report.dc,
+                report,
+                &stats,
+                now_ms,
+            );
         }
     }
 
@@ -98,24 +129,33 @@ impl Observed {
         let mut all = BTreeMap::<String, BTreeSet<&str>>::new();
         for AgentObservation { report, .. } in self.agents.values() {
             for (component, version) in &report.versions {
-                all.entry(format!("{component}@{}", report.dc)).or_default().insert(version);
+                all.entry(format!("{component}@{}", report.dc))
+                    .or_default()
+                    .insert(version);
             }
         }
-        all.into_iter().map(|(key, versions)| (key, join(versions))).collect()
+        all.into_iter()
+            .map(|(key, versions)| (key, join(versions)))
+            .collect()
     }
 
     /// Records a gateway's report.
     pub(crate) fn gateway(&mut self, host: HostId, report: GatewayReport, at: Instant) {
-        self.gateways.insert(host, GatewayObservation { report, at });
+        self.gateways
+            .insert(host, GatewayObservation { report, at });
     }
 
     /// Drops deleted hosts, data centers and units.
     pub fn retain(&mut self, cache: &ResourceCache) {
-        self.progress.retain(|unit, _| cache.units.contains_key(unit));
+        self.progress
+            .retain(|unit, _| cache.units.contains_key(unit));
         self.agents.retain(|host, _| cache.hosts.contains_key(host));
-        self.gateways.retain(|host, _| cache.hosts.contains_key(host));
-        self.data_centers.retain(|dc, _| cache.datacenters.contains_key(dc));
-        self.transitions.retain(|unit| cache.units.contains_key(unit));
+        self.gateways
+            .retain(|host, _| cache.hosts.contains_key(host));
+        self.data_centers
+            .retain(|dc, _| cache.datacenters.contains_key(dc));
+        self.transitions
+            .retain(|unit| cache.units.contains_key(unit));
     }
 }
 
@@ -128,7 +168,11 @@ mod tests {
     fn ignores_stale_reports() {
         let mut observed = Observed::default();
         let mut take = |session, sequence| {
-            observed.agent(&"a".parse().unwrap(), report(session, sequence), Instant::now())
+            observed.agent(
+                &"a".parse().unwrap(),
+                report(session, sequence),
+                Instant::now(),
+            )
         };
         assert!(take("s1", 1));
         assert!(take("s1", 3));

@@ -50,7 +50,10 @@ fn add_kinds(components: &mut Value, kinds: &Registry) {
     kinds.iter().for_each(|kind| (kind.schemas)(&mut schemas));
     for (name, schema) in schemas {
         let (known, schema) = (&mut components[&name], json!(schema));
-        assert!(known.is_null() || *known == schema, "two different schemas are named {name}");
+        assert!(
+            known.is_null() || *known == schema,
+            "two different schemas are named {name}"
+        );
         *known = schema;
     }
     let input = |name: &str| {
@@ -58,8 +61,11 @@ fn add_kinds(components: &mut Value, kinds: &Registry) {
         properties["status"] = json!({"description": "Ignored."});
         json!({"type": "object", "required": ["spec"], "properties": properties, "additionalProperties": false})
     };
-    let inputs: Value =
-        kinds.iter().filter(|kind| kind.info.writable).map(|kind| input(&kind.info.kind)).collect();
+    let inputs: Value = kinds
+        .iter()
+        .filter(|kind| kind.info.writable)
+        .map(|kind| input(&kind.info.kind))
+        .collect();
     components["ResourceInput"] = json!({"anyOf": inputs});
     components["Resource"] =
         json!({"oneOf": kinds.iter().map(|kind| schema_ref(&kind.info.kind)).collect::<Value>()});
@@ -72,9 +78,15 @@ fn add_kinds(components: &mut Value, kinds: &Registry) {
 
 /// Adds a unique ID, the values of `{kind}`, and the error responses that any route can return.
 fn complete_operation(method: &str, path: &str, operation: &mut Value, kinds: &Registry) {
-    operation["operationId"] =
-        json!(format!("{method}{}", path.replace(['{', '}'], "").replace(['/', '-', '.'], "_")));
-    let parameters = operation.get_mut("parameters").and_then(Value::as_array_mut).into_iter().flatten();
+    operation["operationId"] = json!(format!(
+        "{method}{}",
+        path.replace(['{', '}'], "").replace(['/', '-', '.'], "_")
+    ));
+    let parameters = operation
+        .get_mut("parameters")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten();
     for parameter in parameters.filter(|parameter| parameter["name"] == "kind") {
         parameter["schema"]["enum"] = kinds.iter().map(|kind| kind.info.plural.as_str()).collect();
     }
@@ -91,8 +103,12 @@ fn complete_operation(method: &str, path: &str, operation: &mut Value, kinds: &R
             response["content"] = content.clone();
         }
         if response["description"].is_null() {
-            response["description"] =
-                json!(status.parse().ok().and_then(|code| StatusCode::canonical_reason(&code)));
+            response["description"] = json!(
+                status
+                    .parse()
+                    .ok()
+                    .and_then(|code| StatusCode::canonical_reason(&code))
+            );
         }
     }
 }
@@ -100,5 +116,8 @@ fn complete_operation(method: &str, path: &str, operation: &mut Value, kinds: &R
 /// Returns this document.
 #[utoipa::path(get, path = "/openapi.json", tag = "platform", responses((status = 200, body = Object)))]
 pub(crate) async fn get(State(app): State<App>) -> impl IntoResponse {
-    ([(header::CONTENT_TYPE, "application/json")], app.extension::<OpenApiDocument>().0.clone())
+    (
+        [(header::CONTENT_TYPE, "application/json")],
+        app.extension::<OpenApiDocument>().0.clone(),
+    )
 }

@@ -19,7 +19,11 @@ pub fn check_policies(file: &Path) -> Result<(), String> {
 fn read_policies(file: &Path) -> Result<String, String> {
     let text = fs::read_to_string(file).map_err(|error| file_error(file, &error))?;
     // A file being rewritten is briefly empty, which must not lift its restrictions.
-    if text.trim().is_empty() { Err(file_error(file, &"the file is empty")) } else { Ok(text) }
+    if text.trim().is_empty() {
+        Err(file_error(file, &"the file is empty"))
+    } else {
+        Ok(text)
+    }
 }
 
 fn compile(file: &Path, text: &str) -> Result<Policies, String> {
@@ -46,7 +50,13 @@ fn read(file: &Path) -> PolicySource {
 
 fn policies(source: &PolicySource) -> Policies {
     let compiled = match source {
-        Ok((AccessSpec { policies: Some(file), .. }, Some(text))) => compile(file, text),
+        Ok((
+            AccessSpec {
+                policies: Some(file),
+                ..
+            },
+            Some(text),
+        )) => compile(file, text),
         Ok(_) => return Policies::built_in(),
         Err(reason) => Err(reason.clone()),
     };
@@ -56,7 +66,10 @@ fn policies(source: &PolicySource) -> Policies {
             policies
         }
         Err(reason) => {
-            tracing::error!(reason, "cannot load the custom policies; denying all user requests");
+            tracing::error!(
+                reason,
+                "cannot load the custom policies; denying all user requests"
+            );
             Policies::fail_closed(reason)
         }
     }
@@ -74,7 +87,10 @@ impl PolicyLoader {
     pub(crate) fn new(file: PathBuf) -> Self {
         let source = read(&file);
         let policies = Arc::new(policies(&source));
-        Self { file, current: Mutex::new((source, policies)) }
+        Self {
+            file,
+            current: Mutex::new((source, policies)),
+        }
     }
 
     /// Returns the policies without IO, so that a hung disk cannot block lease renewals.
@@ -85,13 +101,21 @@ impl PolicyLoader {
     /// The access settings. If they are unreadable, authorization has already denied the request.
     pub fn spec(&self) -> AccessSpec {
         let current = lock(&self.current);
-        current.0.as_ref().map(|(spec, _)| spec.clone()).unwrap_or_default()
+        current
+            .0
+            .as_ref()
+            .map(|(spec, _)| spec.clone())
+            .unwrap_or_default()
     }
 
     /// The manifest's `production` flag, or the reason why it is unknown.
     pub(crate) fn is_production(&self) -> Result<bool, String> {
         let current = lock(&self.current);
-        current.0.as_ref().map(|(spec, _)| spec.production).map_err(Clone::clone)
+        current
+            .0
+            .as_ref()
+            .map(|(spec, _)| spec.production)
+            .map_err(Clone::clone)
     }
 
     pub(crate) fn reload(&self) {

@@ -30,7 +30,9 @@ impl Precondition {
             (Some(tag), None) => parse(tag).map(Self::Revision),
             (None, Some("*")) => Ok(Self::Absent),
             (None, Some(_)) => Err(ApiError::invalid("If-None-Match: only * is supported")),
-            (Some(_), Some(_)) => Err(ApiError::invalid("If-Match and If-None-Match are mutually exclusive")),
+            (Some(_), Some(_)) => Err(ApiError::invalid(
+                "If-Match and If-None-Match are mutually exclusive",
+            )),
         }
     }
 
@@ -43,7 +45,9 @@ impl Precondition {
             (Self::Revision(expected), Some(current)) => conflict(format!(
                 "the current revision is {current}, not {expected}; read the resource again"
             )),
-            (Self::Revision(_) | Self::Exists, None) => conflict("the resource does not exist".to_owned()),
+            (Self::Revision(_) | Self::Exists, None) => {
+                conflict("the resource does not exist".to_owned())
+            }
             (Self::Absent, Some(current)) => Err(ApiError::new(
                 Code::AlreadyExists,
                 format!("the resource exists with revision {current}"),
@@ -54,10 +58,14 @@ impl Precondition {
 
 fn text<'a>(headers: &'a HeaderMap, name: &header::HeaderName) -> ApiResult<Option<&'a str>> {
     let mut values = headers.get_all(name).iter();
-    let Some(value) = values.next() else { return Ok(None) };
+    let Some(value) = values.next() else {
+        return Ok(None);
+    };
     match (value.to_str(), values.next()) {
         (Ok(text), None) => Ok(Some(text.trim())),
-        _ => Err(ApiError::invalid(format!("{name}: must be a single ASCII value"))),
+        _ => Err(ApiError::invalid(format!(
+            "{name}: must be a single ASCII value"
+        ))),
     }
 }
 
@@ -66,7 +74,9 @@ fn parse(tag: &str) -> ApiResult<Revision> {
     let digits = inner.filter(|t| !t.is_empty() && t.bytes().all(|b| b.is_ascii_digit()));
     let revision = digits.and_then(|t| t.parse().ok()).map(Revision);
     revision.ok_or_else(|| {
-        ApiError::invalid(format!("If-Match: {tag} is not a revision such as \"12\", in quotes"))
+        ApiError::invalid(format!(
+            "If-Match: {tag} is not a revision such as \"12\", in quotes"
+        ))
     })
 }
 
@@ -93,17 +103,35 @@ mod tests {
     use super::*;
 
     fn of(pairs: &[(header::HeaderName, &'static str)]) -> ApiResult<Precondition> {
-        let pairs = pairs.iter().map(|(name, value)| (name.clone(), value.parse().unwrap()));
+        let pairs = pairs
+            .iter()
+            .map(|(name, value)| (name.clone(), value.parse().unwrap()));
         Precondition::of(&pairs.collect())
     }
 
     #[test]
     fn parses_or_rejects_headers() {
         assert_eq!(of(&[]).unwrap(), Precondition::None);
-        assert_eq!(of(&[(header::IF_MATCH, "\"7\"")]).unwrap(), Precondition::Revision(Revision(7)));
-        assert_eq!(of(&[(header::IF_MATCH, "*")]).unwrap(), Precondition::Exists);
-        assert_eq!(of(&[(header::IF_NONE_MATCH, "*")]).unwrap(), Precondition::Absent);
-        for bad in ["7", "\"\"", "W/\"7\"", "\"7\", \"8\"", "\"-7\"", "\"99999999999999999999999\""] {
+        assert_eq!(
+            of(&[(header::IF_MATCH, "\"7\"")]).unwrap(),
+            Precondition::Revision(Revision(7))
+        );
+        assert_eq!(
+            of(&[(header::IF_MATCH, "*")]).unwrap(),
+            Precondition::Exists
+        );
+        assert_eq!(
+            of(&[(header::IF_NONE_MATCH, "*")]).unwrap(),
+            Precondition::Absent
+        );
+        for bad in [
+            "7",
+            "\"\"",
+            "W/\"7\"",
+            "\"7\", \"8\"",
+            "\"-7\"",
+            "\"99999999999999999999999\"",
+        ] {
             assert!(of(&[(header::IF_MATCH, bad)]).is_err(), "{bad}");
         }
         assert!(of(&[(header::IF_NONE_MATCH, "\"7\"")]).is_err());
@@ -113,13 +141,27 @@ mod tests {
     #[test]
     fn checks_stored_revision() {
         let code = |p: Precondition, current: Option<u64>| {
-            p.check(current.map(Revision)).err().map(|e| e.0.platform_code().unwrap())
+            p.check(current.map(Revision))
+                .err()
+                .map(|e| e.0.platform_code().unwrap())
         };
         assert_eq!(code(Precondition::None, None), None);
         assert_eq!(code(Precondition::Revision(Revision(7)), Some(7)), None);
-        assert_eq!(code(Precondition::Revision(Revision(7)), Some(8)), Some(Code::RevisionConflict));
-        assert_eq!(code(Precondition::Revision(Revision(7)), None), Some(Code::RevisionConflict));
-        assert_eq!(code(Precondition::Exists, None), Some(Code::RevisionConflict));
-        assert_eq!(code(Precondition::Absent, Some(1)), Some(Code::AlreadyExists));
+        assert_eq!(
+            code(Precondition::Revision(Revision(7)), Some(8)),
+            Some(Code::RevisionConflict)
+        );
+        assert_eq!(
+            code(Precondition::Revision(Revision(7)), None),
+            Some(Code::RevisionConflict)
+        );
+        assert_eq!(
+            code(Precondition::Exists, None),
+            Some(Code::RevisionConflict)
+        );
+        assert_eq!(
+            code(Precondition::Absent, Some(1)),
+            Some(Code::AlreadyExists)
+        );
     }
 }

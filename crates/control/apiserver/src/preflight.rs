@@ -30,12 +30,20 @@ impl PreflightQueue {
         now: Instant,
     ) -> Result<(), String> {
         if let Some(busy) = latest.filter(|latest| latest.findings.is_none()) {
-            return Err(format!("{host} is running a preflight check of {}: {}", busy.unit, busy.progress));
+            return Err(format!(
+                "{host} is running a preflight check of {}: {}",
+                busy.unit, busy.progress
+            ));
         }
-        if let Some(pending) =
-            self.0.get(host).filter(|pending| now.duration_since(pending.at) < START_TIMEOUT)
+        if let Some(pending) = self
+            .0
+            .get(host)
+            .filter(|pending| now.duration_since(pending.at) < START_TIMEOUT)
         {
-            return Err(format!("{host} has a pending preflight check of {}", pending.check.unit));
+            return Err(format!(
+                "{host} has a pending preflight check of {}",
+                pending.check.unit
+            ));
         }
         self.0.insert(host.clone(), Pending { check, at: now });
         Ok(())
@@ -49,7 +57,10 @@ impl PreflightQueue {
         now: Instant,
     ) -> Option<PreflightCheck> {
         let pending = self.0.get(host)?;
-        let started = report.preflight.as_ref().is_some_and(|status| status.id == pending.check.id);
+        let started = report
+            .preflight
+            .as_ref()
+            .is_some_and(|status| status.id == pending.check.id);
         if started || now.duration_since(pending.at) >= START_TIMEOUT {
             self.0.remove(host);
             return None;
@@ -59,11 +70,17 @@ impl PreflightQueue {
 
     /// The status of a check that is still queued.
     pub fn waiting(&self, id: &str, now: Instant) -> Option<PreflightStatus> {
-        let waits =
-            |pending: &&Pending| pending.check.id == id && now.duration_since(pending.at) < START_TIMEOUT;
+        let waits = |pending: &&Pending| {
+            pending.check.id == id && now.duration_since(pending.at) < START_TIMEOUT
+        };
         let pending = self.0.values().find(waits)?;
         let (id, unit) = (pending.check.id.clone(), pending.check.unit.clone());
-        Some(PreflightStatus { id, unit, progress: "waiting for the agent".to_owned(), findings: None })
+        Some(PreflightStatus {
+            id,
+            unit,
+            progress: "waiting for the agent".to_owned(),
+            findings: None,
+        })
     }
 }
 
@@ -83,15 +100,26 @@ mod tests {
     }
 
     fn status(id: &str, finished: bool) -> PreflightStatus {
-        let findings = finished.then(|| Findings { certificates: Vec::new(), test_promotion: None });
-        PreflightStatus { id: id.to_owned(), unit: check(id).unit, progress: "copying".to_owned(), findings }
+        let findings = finished.then(|| Findings {
+            certificates: Vec::new(),
+            test_promotion: None,
+        });
+        PreflightStatus {
+            id: id.to_owned(),
+            unit: check(id).unit,
+            progress: "copying".to_owned(),
+            findings,
+        }
     }
 
     #[test]
     fn delivers_one_check_until_started() {
         let (mut queue, now) = (PreflightQueue::default(), Instant::now());
         queue.enqueue(&host("a"), check("x"), None, now).unwrap();
-        assert!(queue.enqueue(&host("a"), check("y"), None, now).is_err(), "x waits");
+        assert!(
+            queue.enqueue(&host("a"), check("y"), None, now).is_err(),
+            "x waits"
+        );
         queue.enqueue(&host("b"), check("z"), None, now).unwrap();
         let mut agent = report("s", 1);
         assert_eq!(queue.pending_for(&host("a"), &agent, now), Some(check("x")));
@@ -103,12 +131,20 @@ mod tests {
         assert_eq!(queue.waiting("x", now).unwrap().unit, check("x").unit);
         agent.preflight = Some(status("x", false));
         assert_eq!(queue.pending_for(&host("a"), &agent, now), None);
-        assert_eq!(queue.waiting("x", now), None, "the agent now reports the status");
+        assert_eq!(
+            queue.waiting("x", now),
+            None,
+            "the agent now reports the status"
+        );
         assert!(
-            queue.enqueue(&host("a"), check("y"), agent.preflight.as_ref(), now).is_err(),
+            queue
+                .enqueue(&host("a"), check("y"), agent.preflight.as_ref(), now)
+                .is_err(),
             "x is running"
         );
-        queue.enqueue(&host("a"), check("y"), Some(&status("x", true)), now).unwrap();
+        queue
+            .enqueue(&host("a"), check("y"), Some(&status("x", true)), now)
+            .unwrap();
         // An agent that reconnects later does not receive an expired check.
         let later = now + START_TIMEOUT;
         assert_eq!(queue.waiting("y", later), None);

@@ -30,13 +30,21 @@ const LEADER_HEADERS: &[&str] = &[
     "x-hub-signature-256",
 ];
 const COLLECTOR_HEADERS: &[&str] = &["content-type", "accept-encoding"];
-const RESPONSE_HEADERS: &[&str] =
-    &["content-type", "content-encoding", "cache-control", "etag", "retry-after", "idempotency-replayed"];
+const RESPONSE_HEADERS: &[&str] = &[
+    "content-type",
+    "content-encoding",
+    "cache-control",
+    "etag",
+    "retry-after",
+    "idempotency-replayed",
+];
 
 /// In a replicated control plane each server is named after its data center.
 fn leader_url(app: &App) -> Option<String> {
     let (cache, name) = (app.cache(), app.leader.name());
-    let leader = cache.control_hosts().find(|host| host.dc.as_str() == name)?;
+    let leader = cache
+        .control_hosts()
+        .find(|host| host.dc.as_str() == name)?;
     Some(format!("https://{}", leader.control_address()))
 }
 
@@ -58,7 +66,10 @@ pub async fn anonymously_to_leader(app: &App, request: Request) -> ApiResult<Res
 pub(crate) async fn to_leader(app: &App, from: IpAddr, request: Request) -> ApiResult<Response> {
     let leader = leader_url(app).ok_or_else(not_leader)?;
     let failed = |error: reqwest::Error| {
-        tracing::warn!(error = chain(&error), "cannot forward a request to the leader");
+        tracing::warn!(
+            error = chain(&error),
+            "cannot forward a request to the leader"
+        );
         if error.is_connect() {
             return not_leader();
         }
@@ -68,11 +79,27 @@ pub(crate) async fn to_leader(app: &App, from: IpAddr, request: Request) -> ApiR
         )
     };
     let (parts, body) = request.into_parts();
-    let request = app.peers.request(parts.method, format!("{leader}{}", parts.uri));
-    let request = request.headers(select(&parts.headers, LEADER_HEADERS)).header(FROM, from.to_string());
-    let response = request.body(body::read(body).await?).send().await.map_err(failed)?;
-    let (status, headers) = (response.status(), select(response.headers(), RESPONSE_HEADERS));
-    Ok((status, headers, Body::from(response.bytes().await.map_err(failed)?)).into_response())
+    let request = app
+        .peers
+        .request(parts.method, format!("{leader}{}", parts.uri));
+    let request = request
+        .headers(select(&parts.headers, LEADER_HEADERS))
+        .header(FROM, from.to_string());
+    let response = request
+        .body(body::read(body).await?)
+        .send()
+        .await
+        .map_err(failed)?;
+    let (status, headers) = (
+        response.status(),
+        select(response.headers(), RESPONSE_HEADERS),
+    );
+    Ok((
+        status,
+        headers,
+        Body::from(response.bytes().await.map_err(failed)?),
+    )
+        .into_response())
 }
 
 /// Forwards a query to the first collector that can serve it. Every collector has all data.
@@ -80,18 +107,31 @@ pub async fn to_collector(app: &App, request: Request) -> ApiResult<Response> {
     let (parts, body) = request.into_parts();
     let body = body::read(body).await?;
     let (cache, mut hosts) = (app.cache(), app.hosts_nearest_first());
-    let collectors = cache.datacenters.keys().filter_map(|dc| host::collector(cache.hosts.values(), dc));
+    let collectors = cache
+        .datacenters
+        .keys()
+        .filter_map(|dc| host::collector(cache.hosts.values(), dc));
     let collectors: Vec<&str> = collectors.map(Host::name).collect();
     hosts.retain(|host| collectors.contains(&host.name()));
     for host in hosts {
         let address = host.spec.telemetry_address();
-        let request = app.collectors.request(parts.method.clone(), format!("https://{address}{}", parts.uri));
-        let request = request.headers(select(&parts.headers, COLLECTOR_HEADERS)).body(body.clone());
+        let request = app.collectors.request(
+            parts.method.clone(),
+            format!("https://{address}{}", parts.uri),
+        );
+        let request = request
+            .headers(select(&parts.headers, COLLECTOR_HEADERS))
+            .body(body.clone());
         match tokio::time::timeout(COLLECTOR_TIMEOUT, request.send()).await {
             Ok(Ok(response)) if response.status() == Code::MetricsUnavailable.status() => {}
             Ok(Ok(response)) => {
-                let (status, headers) = (response.status(), select(response.headers(), RESPONSE_HEADERS));
-                return Ok((status, headers, Body::from_stream(response.bytes_stream())).into_response());
+                let (status, headers) = (
+                    response.status(),
+                    select(response.headers(), RESPONSE_HEADERS),
+                );
+                return Ok(
+                    (status, headers, Body::from_stream(response.bytes_stream())).into_response(),
+                );
             }
             Ok(Err(error)) => {
                 tracing::debug!(%address, error = chain(&error), "telemetry collector unreachable");
@@ -107,12 +147,23 @@ pub async fn to_collector(app: &App, request: Request) -> ApiResult<Response> {
 
 /// Evaluates a PromQL expression. Returns the values of its series; `None` if no collector has responded with any.
 pub async fn query(app: &App, promql: &str) -> Option<Vec<f64>> {
-    let url = reqwest::Url::parse_with_params("http://collector/api/v1/query", [("query", promql)]).ok()?;
-    let request = Request::get(format!("{}?{}", url.path(), url.query()?)).body(Body::empty()).ok()?;
-    let body = body::read(to_collector(app, request).await.ok()?.into_body()).await.ok()?;
+    let url = reqwest::Url::parse_with_params("http://collector/api/v1/query", [("query", promql)])
+        .ok()?;
+    let request = Request::get(format!("{}?{}", url.path(), url.query()?))
+        .body(Body::empty())
+        .ok()?;
+    let body = body::read(to_collector(app, request).await.ok()?.into_body())
+        .await
+        .ok()?;
     let response: serde_json::Value = serde_json::from_slice(&body).ok()?;
-    let series = response.pointer("/data/result")?.as_array().filter(|series| !series.is_empty())?;
-    series.iter().map(|it| it.pointer("/value/1")?.as_str()?.parse().ok()).collect()
+    let series = response
+        .pointer("/data/result")?
+        .as_array()
+        .filter(|series| !series.is_empty())?;
+    series
+        .iter()
+        .map(|it| it.pointer("/value/1")?.as_str()?.parse().ok())
+        .collect()
 }
 
 /// Sends a request to a host's agent. Any failure, including an error status, is returned as its cause.
@@ -123,14 +174,23 @@ pub async fn to_agent(
     path: &str,
     body: Option<&serde_json::Value>,
 ) -> Result<reqwest::Response, String> {
-    let request = app.agents.request(method, format!("https://{}{path}", host.agent_address()));
-    let request = body.into_iter().fold(request, reqwest::RequestBuilder::json);
-    let response =
-        request.send().await.map_err(|error| format!("the agent is unreachable: {}", chain(&error)))?;
+    let request = app
+        .agents
+        .request(method, format!("https://{}{path}", host.agent_address()));
+    let request = body
+        .into_iter()
+        .fold(request, reqwest::RequestBuilder::json);
+    let response = request
+        .send()
+        .await
+        .map_err(|error| format!("the agent is unreachable: {}", chain(&error)))?;
     if response.status().is_success() {
         return Ok(response);
     }
-    Err(response.json::<Problem>().await.map_or_else(|error| chain(&error), |problem| problem.detail))
+    Err(response
+        .json::<Problem>()
+        .await
+        .map_or_else(|error| chain(&error), |problem| problem.detail))
 }
 
 /// Copies the named headers.

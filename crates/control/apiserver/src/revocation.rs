@@ -26,8 +26,9 @@ impl AdmissionStep for HostRevocation {
         let (name, key) = (request.name, format!("{REVOKED_HOSTS}/{}", request.name));
         match (&request.old, &request.new) {
             (None, _) if app.store().get(&key).await?.is_some() => {
-                let detail =
-                    format!("{name} was removed and its certificates are revoked; choose another name");
+                let detail = format!(
+                    "{name} was removed and its certificates are revoked; choose another name"
+                );
                 return Err(ApiError::new(Code::Rejected, detail));
             }
             (Some(old), None) if has_certificates(old) => {
@@ -43,11 +44,16 @@ impl AdmissionStep for HostRevocation {
 /// Reads the revoked hosts from the store, because an agent may learn of a removal before this server's cache does.
 pub(crate) async fn removed_hosts(app: &App) -> ApiResult<Vec<HostId>> {
     let listing = app.store().list(&format!("{REVOKED_HOSTS}/")).await?;
-    Ok(listing.entries.iter().filter_map(|entry| entry.key.rsplit('/').next()?.parse().ok()).collect())
+    Ok(listing
+        .entries
+        .iter()
+        .filter_map(|entry| entry.key.rsplit('/').next()?.parse().ok())
+        .collect())
 }
 
 /// The first control host is installed without a token. A host that `dujiang up` simulates shares its certificates'
 /// name with its data center, which may be created again.
 fn has_certificates(host: &Document) -> bool {
-    !host.status["joined_at"].is_null() || host.spec["control"] == true && host.spec["dc"] != host.name()
+    !host.status["joined_at"].is_null()
+        || host.spec["control"] == true && host.spec["dc"] != host.name()
 }

@@ -42,17 +42,35 @@ pub struct Routes {
 impl Routes {
     /// Adds the handlers of a `utoipa_axum::routes!` call.
     pub fn add(&mut self, action: Action, handlers: UtoipaMethodRouter<App>) -> &mut Self {
-        self.insert(Endpoint { action, mode: Mode::Path }, handlers)
+        self.insert(
+            Endpoint {
+                action,
+                mode: Mode::Path,
+            },
+            handlers,
+        )
     }
 
     /// Adds handlers that take an `UnauthorizedBody`.
     pub fn add_deferred(&mut self, action: Action, handlers: UtoipaMethodRouter<App>) -> &mut Self {
-        self.insert(Endpoint { action, mode: Mode::Deferred }, handlers)
+        self.insert(
+            Endpoint {
+                action,
+                mode: Mode::Deferred,
+            },
+            handlers,
+        )
     }
 
     /// Adds handlers that take an `Extension<Visibility>` and must apply it.
     pub fn add_filtered(&mut self, action: Action, handlers: UtoipaMethodRouter<App>) -> &mut Self {
-        self.insert(Endpoint { action, mode: Mode::Filtered }, handlers)
+        self.insert(
+            Endpoint {
+                action,
+                mode: Mode::Filtered,
+            },
+            handlers,
+        )
     }
 
     fn insert(&mut self, endpoint: Endpoint, handlers: UtoipaMethodRouter<App>) -> &mut Self {
@@ -64,7 +82,11 @@ impl Routes {
                 (Method::POST, &item.post),
                 (Method::DELETE, &item.delete),
             ] {
-                self.endpoints.extend(operation.as_ref().map(|_| ((method, path.clone()), endpoint)));
+                self.endpoints.extend(
+                    operation
+                        .as_ref()
+                        .map(|_| ((method, path.clone()), endpoint)),
+                );
             }
         }
         self.router = std::mem::take(&mut self.router).routes(handlers);

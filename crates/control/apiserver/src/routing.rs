@@ -14,26 +14,47 @@ use crate::cache::ResourceCache;
 
 /// Builds the table, with the cache's revision as its version.
 pub(crate) fn routing_table(cache: &ResourceCache) -> RoutingTable {
-    let units = cache.units.iter().filter(|(_, unit)| !unit.spec.slots.is_empty()).map(|(name, unit)| {
-        let status = &unit.status;
-        UnitRoute {
-            unit: name.clone(),
-            application: unit.spec.application.clone(),
-            epoch: status.epoch,
-            // A unit whose home has no host yet is not serving, so the substitute is never used.
-            home: status.host_in(&status.home).cloned().unwrap_or_else(|| HostId::from(&status.home)),
-            mode: if status.holds() { Mode::Hold } else { Mode::Forward },
-            slots: unit.spec.slots.clone(),
-            database: database_route(cache, unit),
-        }
-    });
-    let applications =
-        cache.applications.iter().map(|(name, it)| (name.clone(), application_route(cache, it)));
+    let units = cache
+        .units
+        .iter()
+        .filter(|(_, unit)| !unit.spec.slots.is_empty())
+        .map(|(name, unit)| {
+            let status = &unit.status;
+            UnitRoute {
+                unit: name.clone(),
+                application: unit.spec.application.clone(),
+                epoch: status.epoch,
+                // A unit whose home has no host yet is not serving, so the substitute is never used.
+                home: status
+                    .host_in(&status.home)
+                    .cloned()
+                    .unwrap_or_else(|| HostId::from(&status.home)),
+                mode: if status.holds() {
+                    Mode::Hold
+                } else {
+                    Mode::Forward
+                },
+                slots: unit.spec.slots.clone(),
+                database: database_route(cache, unit),
+            }
+        });
+    let applications = cache
+        .applications
+        .iter()
+        .map(|(name, it)| (name.clone(), application_route(cache, it)));
     RoutingTable {
         version: cache.revision,
         units: units.collect(),
-        mesh: cache.hosts.iter().map(|(name, host)| (name.clone(), host.spec.mesh_address())).collect(),
-        data_centers: cache.hosts.iter().map(|(name, host)| (name.clone(), host.spec.dc.clone())).collect(),
+        mesh: cache
+            .hosts
+            .iter()
+            .map(|(name, host)| (name.clone(), host.spec.mesh_address()))
+            .collect(),
+        data_centers: cache
+            .hosts
+            .iter()
+            .map(|(name, host)| (name.clone(), host.spec.dc.clone()))
+            .collect(),
         applications: applications.collect(),
         revoked: cache.revoked_hosts.clone(),
         backends: cache.backends.values().cloned().collect(),
@@ -43,10 +64,18 @@ pub(crate) fn routing_table(cache: &ResourceCache) -> RoutingTable {
 
 /// Sidecars keep the primary while gateways drain, because the requests in flight still need it.
 fn database_route(cache: &ResourceCache, unit: &Unit) -> Option<DatabaseRoute> {
-    let (status, has_sidecars) = (&unit.status, !cache.applications.get(&unit.spec.application)?.spec.sdk);
+    let (status, has_sidecars) = (
+        &unit.status,
+        !cache.applications.get(&unit.spec.application)?.spec.sdk,
+    );
     let placement = status.placement.get(&status.home)?;
-    let address = cache.hosts.get(&placement.host)?.spec.socket(placement.port);
-    let is_open = matches!(status.phase, Phase::Serving | Phase::Holding { .. }) && !status.is_fenced();
+    let address = cache
+        .hosts
+        .get(&placement.host)?
+        .spec
+        .socket(placement.port);
+    let is_open =
+        matches!(status.phase, Phase::Serving | Phase::Holding { .. }) && !status.is_fenced();
     (has_sidecars && is_open).then(|| DatabaseRoute {
         dc: status.home.clone(),
         address,
@@ -56,12 +85,22 @@ fn database_route(cache: &ResourceCache, unit: &Unit) -> Option<DatabaseRoute> {
 
 fn application_route(cache: &ResourceCache, application: &Application) -> ApplicationRoute {
     let (name, spec) = (application.name(), &application.spec);
-    let hosts = cache.hosts.iter().filter(|(_, host)| spec.data_centers.contains(&host.spec.dc));
-    let apis = cache.apis.values().filter(|api| api.spec.application.as_str() == name);
+    let hosts = cache
+        .hosts
+        .iter()
+        .filter(|(_, host)| spec.data_centers.contains(&host.spec.dc));
+    let apis = cache
+        .apis
+        .values()
+        .filter(|api| api.spec.application.as_str() == name);
     let canary_instances = hosts.clone().filter_map(|(name, host)| {
         Some((
             name.clone(),
-            instance_addresses(application, application.status.canary_in(&host.spec.dc)?, host),
+            instance_addresses(
+                application,
+                application.status.canary_in(&host.spec.dc)?,
+                host,
+            ),
         ))
     });
     let canary = application.status.canary.as_ref();
@@ -71,8 +110,15 @@ fn application_route(cache: &ResourceCache, application: &Application) -> Applic
             traffic: canary.traffic.clone(),
             instances: canary_instances.collect(),
         }),
-        instances: hosts.map(|(name, host)| (name.clone(), serving_addresses(application, host))).collect(),
-        hostnames: spec.hostnames.iter().filter(|name| *name != ANY_HOST).cloned().collect(),
+        instances: hosts
+            .map(|(name, host)| (name.clone(), serving_addresses(application, host)))
+            .collect(),
+        hostnames: spec
+            .hostnames
+            .iter()
+            .filter(|name| *name != ANY_HOST)
+            .cloned()
+            .collect(),
         api_hostnames: apis.filter_map(|api| api.spec.hostname.clone()).collect(),
         is_private: !spec.shares_default_host(),
         has_sidecars: !spec.sdk,
@@ -84,15 +130,29 @@ fn application_route(cache: &ResourceCache, application: &Application) -> Applic
 fn grants(cache: &ResourceCache, application: &Application) -> Vec<Grant> {
     let (name, environment) = (application.name(), &application.spec.environment);
     let subscribers = cache.subscriptions.values().filter_map(|subscription| {
-        let SubscriptionSpec { api, application, key_sha256, requests_per_second } = &subscription.spec;
-        let spec = &cache.apis.get(api).filter(|api| api.spec.application.as_str() == name)?.spec;
+        let SubscriptionSpec {
+            api,
+            application,
+            key_sha256,
+            requests_per_second,
+        } = &subscription.spec;
+        let spec = &cache
+            .apis
+            .get(api)
+            .filter(|api| api.spec.application.as_str() == name)?
+            .spec;
         Some(Grant {
-            caller: application.as_ref().map_or(subscription.name(), AppId::as_str).to_owned(),
+            caller: application
+                .as_ref()
+                .map_or(subscription.name(), AppId::as_str)
+                .to_owned(),
             key_sha256: key_sha256.clone(),
             api: api.clone(),
             prefixes: spec.prefixes.clone(),
             requests_per_second: Some(*requests_per_second),
-            sunset: spec.sunset.map(|at| at.strftime("%a, %d %b %Y %H:%M:%S GMT").to_string()),
+            sunset: spec
+                .sunset
+                .map(|at| at.strftime("%a, %d %b %Y %H:%M:%S GMT").to_string()),
         })
     });
     let neighbors = cache.applications.values().filter(|other| {
@@ -110,7 +170,10 @@ fn grants(cache: &ResourceCache, application: &Application) -> Vec<Grant> {
 
 /// Builds the DNS table. Validation allows only one application to have DNS names.
 fn dns_table(cache: &ResourceCache) -> Option<DnsTable> {
-    let application = cache.applications.values().find(|application| application.spec.dns.is_some())?;
+    let application = cache
+        .applications
+        .values()
+        .find(|application| application.spec.dns.is_some())?;
     let spec = application.spec.dns.clone()?;
     let endpoint = |(name, host): (&HostId, &Host)| {
         let dc = cache.datacenters.get(&host.spec.dc)?;
@@ -124,7 +187,11 @@ fn dns_table(cache: &ResourceCache) -> Option<DnsTable> {
         Some((name.clone(), endpoint))
     };
     let gateways = cache.hosts.iter().filter_map(endpoint).collect();
-    Some(DnsTable { spec, gateways, serial: application.metadata.revision })
+    Some(DnsTable {
+        spec,
+        gateways,
+        serial: application.metadata.revision,
+    })
 }
 
 /// The table to publish after a change, if a new one is needed.
@@ -133,9 +200,14 @@ fn dns_table(cache: &ResourceCache) -> Option<DnsTable> {
 /// for every gateway to reach the unit's revision.
 pub(crate) fn next_table(current: &RoutingTable, cache: &ResourceCache) -> Option<RoutingTable> {
     let next = routing_table(cache);
-    let same = RoutingTable { version: current.version, ..next.clone() } == *current;
-    let held_newer =
-        cache.units.values().any(|unit| unit.status.holds() && unit.metadata.revision > current.version);
+    let same = RoutingTable {
+        version: current.version,
+        ..next.clone()
+    } == *current;
+    let held_newer = cache
+        .units
+        .values()
+        .any(|unit| unit.status.holds() && unit.metadata.revision > current.version);
     (!same || held_newer).then_some(next)
 }
 
@@ -153,7 +225,12 @@ mod tests {
         for (phase, mode) in [
             (Phase::Initializing, Mode::Hold),
             (Phase::Serving, Mode::Forward),
-            (Phase::Holding { to: fixture::dc("b") }, Mode::Hold),
+            (
+                Phase::Holding {
+                    to: fixture::dc("b"),
+                },
+                Mode::Hold,
+            ),
             (Phase::Electing, Mode::Hold),
         ] {
             cache.units.get_mut(&id).unwrap().status.phase = phase;
@@ -164,20 +241,31 @@ mod tests {
     #[test]
     fn routes_to_current_home() {
         let mut cache = fixture::cache();
-        let unit = cache.units.get_mut(&UnitId::new("unit-1").unwrap()).unwrap();
+        let unit = cache
+            .units
+            .get_mut(&UnitId::new("unit-1").unwrap())
+            .unwrap();
         unit.status.home = fixture::dc("b");
         unit.status.epoch = Epoch(7);
         let table = routing_table(&cache);
-        assert_eq!((table.units[0].home.as_str(), table.units[0].epoch), ("b", Epoch(7)));
+        assert_eq!(
+            (table.units[0].home.as_str(), table.units[0].epoch),
+            ("b", Epoch(7))
+        );
     }
 
     #[test]
     fn derives_addresses_from_networks() {
         let table = routing_table(&fixture::cache());
-        assert_eq!(table.mesh[&fixture::host("b")], "127.0.12.1:7200".parse().unwrap());
+        assert_eq!(
+            table.mesh[&fixture::host("b")],
+            "127.0.12.1:7200".parse().unwrap()
+        );
         let application = table.applications.values().next().unwrap();
-        let expected: Vec<std::net::SocketAddr> =
-            vec!["127.0.11.1:9000".parse().unwrap(), "127.0.11.1:9001".parse().unwrap()];
+        let expected: Vec<std::net::SocketAddr> = vec![
+            "127.0.11.1:9000".parse().unwrap(),
+            "127.0.11.1:9001".parse().unwrap(),
+        ];
         assert_eq!(application.instances[&fixture::host("a")], expected);
     }
 
@@ -186,9 +274,15 @@ mod tests {
         let mut cache = fixture::cache();
         let table = routing_table(&cache);
         cache.revision = Revision(table.version.0 + 5);
-        cache.units.values_mut().for_each(|unit| unit.status.reason = "another".to_owned());
+        cache
+            .units
+            .values_mut()
+            .for_each(|unit| unit.status.reason = "another".to_owned());
         assert_eq!(next_table(&table, &cache), None);
-        cache.units.values_mut().for_each(|unit| unit.status.phase = Phase::Serving);
+        cache
+            .units
+            .values_mut()
+            .for_each(|unit| unit.status.phase = Phase::Serving);
         assert_eq!(next_table(&table, &cache).unwrap().version, cache.revision);
     }
 
@@ -197,7 +291,10 @@ mod tests {
         let mut cache = fixture::cache();
         let table = routing_table(&cache);
         cache.revision = Revision(table.version.0 + 1);
-        cache.units.values_mut().for_each(|unit| unit.metadata.revision = cache.revision);
+        cache
+            .units
+            .values_mut()
+            .for_each(|unit| unit.metadata.revision = cache.revision);
         assert_eq!(next_table(&table, &cache).unwrap().version, cache.revision);
     }
 }

@@ -23,7 +23,10 @@ use crate::state::{App, ServerState, Trust};
 use crate::{console, filters, middleware, tasks};
 
 /// Every host keeps about four connections open: a watch and reports, from its agent and from its gateway.
-const API_LIMITS: Limits = Limits { connections: 16_384, ..Limits::DEFAULT };
+const API_LIMITS: Limits = Limits {
+    connections: 16_384,
+    ..Limits::DEFAULT
+};
 
 /// Configuration of [`serve`].
 #[derive(Debug)]
@@ -44,7 +47,14 @@ pub struct Options {
 
 /// Runs a server until SIGTERM or SIGINT.
 pub async fn serve(options: Options, extensions: Extensions) -> Result<(), Error> {
-    let Options { trust, name, listen, console, certificate, store: url } = options;
+    let Options {
+        trust,
+        name,
+        listen,
+        console,
+        certificate,
+        store: url,
+    } = options;
     let signal = dujiang_service::shutdown_signal().map_err(Error::Signal)?;
     let identity = trust.store_identity()?;
     let store = dujiang_store::open(&url, &identity).await?;
@@ -91,40 +101,64 @@ impl Server {
         trust: Trust,
         extensions: Extensions,
     ) -> Result<Self, Error> {
-        let Extensions { kinds, routes, admission, workflows, tasks, mut state } = extensions;
-        let acceptor =
-            Acceptor::new(&trust.identity, AllowedPeers::any().or(AllowedPeers::roles(&[Role::Joiner])))?;
+        let Extensions {
+            kinds,
+            routes,
+            admission,
+            workflows,
+            tasks,
+            mut state,
+        } = extensions;
+        let acceptor = Acceptor::new(
+            &trust.identity,
+            AllowedPeers::any().or(AllowedPeers::roles(&[Role::Joiner])),
+        )?;
         let (listener, address) = on_lease_thread(bind(listen)).await?;
         let (router, openapi) = routes.router.split_for_parts();
         state.insert(OpenApiDocument::new(&openapi, &kinds));
         state.insert(routes.endpoints);
         state.insert(Chain::new(admission));
         state.insert(workflows);
-        let app = ServerState::load(store, election_store, name, address, trust, kinds, state).await?;
+        let app =
+            ServerState::load(store, election_store, name, address, trust, kinds, state).await?;
         // A request passes through the layers from last to first.
         let router = router
             .method_not_allowed_fallback(middleware::method_not_allowed)
             .fallback(middleware::not_found)
             .layer(from_fn_with_state(app.clone(), filters::filter))
-            .layer(from_fn_with_state(app.clone(), middleware::run_to_completion))
+            .layer(from_fn_with_state(
+                app.clone(),
+                middleware::run_to_completion,
+            ))
             .layer(from_fn(middleware::as_problem))
             .layer(from_fn_with_state(app.clone(), middleware::access_log))
             .with_state(app.clone());
-        let mut server =
-            Self { app, router: router.clone(), listeners: JoinSet::new(), tasks: JoinSet::new() };
+        let mut server = Self {
+            app,
+            router: router.clone(),
+            listeners: JoinSet::new(),
+            tasks: JoinSet::new(),
+        };
         server.listen(
             lease_thread::handle(),
             TlsListener::mutual(listener, acceptor).close_on_expiry(),
             router,
             API_LIMITS,
         );
-        server.tasks.spawn(tasks::sync_cache(server.app.clone()).map(Error::Store));
-        let election = tasks::run_election(server.app.clone());
         server
             .tasks
-            .spawn_on(election.map(|()| Error::Ended { task: "leader election" }), lease_thread::handle());
+            .spawn(tasks::sync_cache(server.app.clone()).map(Error::Store));
+        let election = tasks::run_election(server.app.clone());
+        server.tasks.spawn_on(
+            election.map(|()| Error::Ended {
+                task: "leader election",
+            }),
+            lease_thread::handle(),
+        );
         for (task, run) in tasks {
-            server.tasks.spawn(run(server.app.clone()).map(move |()| Error::Ended { task }));
+            server
+                .tasks
+                .spawn(run(server.app.clone()).map(move |()| Error::Ended { task }));
         }
         tracing::info!(%address, "API server listening");
         Ok(server)
@@ -142,7 +176,12 @@ impl Server {
         let (listener, address) = bind(listen).await?;
         let api = self.router.clone();
         match certificate {
-            None => self.listen(&Handle::current(), listener, console::router(api), Limits::DEFAULT),
+            None => self.listen(
+                &Handle::current(),
+                listener,
+                console::router(api),
+                Limits::DEFAULT,
+            ),
             Some(file) => {
                 let reloader = CertificateReloader::open(&[file])?;
                 self.listen(
@@ -165,11 +204,13 @@ impl Server {
         router: Router,
         limits: Limits,
     ) {
-        let server =
-            http::Server::new(router, limits).with_connection_gauge(self.app.metrics.connections.clone());
+        let server = http::Server::new(router, limits)
+            .with_connection_gauge(self.app.metrics.connections.clone());
         let mut closing = self.app.closing.subscribe();
         self.listeners.spawn_on(
-            server.serve(listener, async move { drop(closing.wait_for(|closing| *closing).await) }),
+            server.serve(listener, async move {
+                drop(closing.wait_for(|closing| *closing).await)
+            }),
             runtime,
         );
     }
@@ -196,7 +237,12 @@ impl Server {
 async fn on_lease_thread<T: Send + 'static>(
     open: impl Future<Output = Result<T, Error>> + Send + 'static,
 ) -> Result<T, Error> {
-    lease_thread::handle().spawn(open).await.map_err(|_| Error::Ended { task: "lease thread" })?
+    lease_thread::handle()
+        .spawn(open)
+        .await
+        .map_err(|_| Error::Ended {
+            task: "lease thread",
+        })?
 }
 
 async fn bind(address: SocketAddr) -> Result<(TcpListener, SocketAddr), Error> {

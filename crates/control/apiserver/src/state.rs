@@ -74,7 +74,11 @@ pub struct Trust {
 impl Trust {
     /// The server's identity as an etcd client.
     pub fn store_identity(&self) -> Result<Identity, Error> {
-        Ok(Identity::from_ca(Arc::clone(&self.store_ca), self.identity.name(), &[])?)
+        Ok(Identity::from_ca(
+            Arc::clone(&self.store_ca),
+            self.identity.name(),
+            &[],
+        )?)
     }
 }
 
@@ -151,7 +155,10 @@ impl ServerState {
                 store: fenced,
                 audit_log: Arc::clone(&audit_log),
             }))),
-            peers: client(Role::Control)?.timeout(FORWARD_TIMEOUT).build().map_err(Error::Client)?,
+            peers: client(Role::Control)?
+                .timeout(FORWARD_TIMEOUT)
+                .build()
+                .map_err(Error::Client)?,
             collectors: client(Role::Telemetry)?
                 .connect_timeout(CONNECT_TIMEOUT)
                 .build()
@@ -195,7 +202,9 @@ impl ServerState {
 
     /// A value added with `Extensions::state`. Panics if there is none.
     pub fn extension<T: Send + Sync + 'static>(&self) -> &T {
-        self.extensions.get().unwrap_or_else(|| panic!("{} is not registered", std::any::type_name::<T>()))
+        self.extensions
+            .get()
+            .unwrap_or_else(|| panic!("{} is not registered", std::any::type_name::<T>()))
     }
 
     /// The store behind [`Self::resources`].
@@ -206,7 +215,9 @@ impl ServerState {
     /// The kind with this plural, or a 404 error.
     pub(crate) fn kind(&self, plural: &str) -> ApiResult<&DynKind> {
         let unknown = || format!("{plural:?} is not a resource kind; see /v1/api-resources");
-        self.kinds.get(plural).ok_or_else(|| ApiError::new(Code::RouteUnknown, unknown()))
+        self.kinds
+            .get(plural)
+            .ok_or_else(|| ApiError::new(Code::RouteUnknown, unknown()))
     }
 
     /// Reads a resource's store entry. An invalid name has none.
@@ -220,21 +231,39 @@ impl ServerState {
     /// Reads a resource. A corrupt one becomes a placeholder, so that it can still be authorized and deleted.
     pub(crate) async fn document(&self, kind: &DynKind, name: &str) -> ApiResult<Option<Document>> {
         let decode = |entry: Entry| {
-            codec::document(&entry).unwrap_or_else(|_| kind.placeholder(name).with_revision(entry.revision))
+            codec::document(&entry)
+                .unwrap_or_else(|_| kind.placeholder(name).with_revision(entry.revision))
         };
         Ok(self.entry(&kind.info.plural, name).await?.map(decode))
     }
 
     /// Reads all resources of some kinds, except corrupt ones and, given a `tenant`, those of other tenants.
-    pub async fn documents(&self, plurals: &[&str], tenant: Option<&str>) -> ApiResult<Vec<Document>> {
+    pub async fn documents(
+        &self,
+        plurals: &[&str],
+        tenant: Option<&str>,
+    ) -> ApiResult<Vec<Document>> {
         let mut documents = Vec::new();
         for plural in plurals {
-            let tenant =
-                tenant.filter(|_| self.kinds.get(plural).is_some_and(|kind| kind.access.is_tenant_owned()));
-            let listing = self.store().list(&format!("{plural}/{}", tenant.unwrap_or_default())).await?;
-            let is_selected =
-                |item: &Document| tenant.is_none_or(|tenant| tenancy::is_within(item.name(), tenant));
-            documents.extend(listing.entries.iter().flat_map(codec::document).filter(is_selected));
+            let tenant = tenant.filter(|_| {
+                self.kinds
+                    .get(plural)
+                    .is_some_and(|kind| kind.access.is_tenant_owned())
+            });
+            let listing = self
+                .store()
+                .list(&format!("{plural}/{}", tenant.unwrap_or_default()))
+                .await?;
+            let is_selected = |item: &Document| {
+                tenant.is_none_or(|tenant| tenancy::is_within(item.name(), tenant))
+            };
+            documents.extend(
+                listing
+                    .entries
+                    .iter()
+                    .flat_map(codec::document)
+                    .filter(is_selected),
+            );
         }
         Ok(documents)
     }
@@ -253,12 +282,19 @@ impl ServerState {
     /// Reads a resource, or fails with 404.
     pub async fn require<K: Kind>(&self, name: &str) -> ApiResult<Object<K>> {
         let entry = self.entry(K::PLURAL, name).await?;
-        Ok(resources::decode(&entry.ok_or_else(|| ApiError::not_found(K::KIND, name))?)?)
+        Ok(resources::decode(
+            &entry.ok_or_else(|| ApiError::not_found(K::KIND, name))?,
+        )?)
     }
 
     /// Commits a transaction, or fails with 412 if one of its checks fails.
     pub async fn commit(&self, txn: Txn) -> ApiResult<Revision> {
-        match self.store().transact(txn).await.map_err(|error| ApiError::of_write(&error))? {
+        match self
+            .store()
+            .transact(txn)
+            .await
+            .map_err(|error| ApiError::of_write(&error))?
+        {
             TxnOutcome::Committed(revision) => Ok(revision),
             TxnOutcome::Conflict { key, .. } => Err(ApiError::new(
                 Code::RevisionConflict,
@@ -298,14 +334,20 @@ impl ServerState {
     pub fn hosts_nearest_first(&self) -> Vec<Host> {
         let mut all = Vec::from_iter(self.cache().hosts.clone());
         all.sort_by_key(|(name, host)| {
-            (!self.is_reporting(name), Some(&host.spec.dc) != self.trust.identity.name().dc())
+            (
+                !self.is_reporting(name),
+                Some(&host.spec.dc) != self.trust.identity.name().dc(),
+            )
         });
         all.into_iter().map(|(_, host)| host).collect()
     }
 
     /// Whether the latest report of a host's agent is fresh.
     pub fn is_reporting(&self, host: &HostId) -> bool {
-        self.observed().agents.get(host).is_some_and(|seen| self.age_ms(seen.at) <= self.timing().fresh_ms)
+        self.observed()
+            .agents
+            .get(host)
+            .is_some_and(|seen| self.age_ms(seen.at) <= self.timing().fresh_ms)
     }
 
     /// The latest reports.
@@ -349,14 +391,26 @@ impl ServerState {
     /// Resets all unit state for a new term, accounting for the previous leader's leases.
     pub(crate) fn reset_units(&self) {
         let previous = self.leader.previous_term();
-        let create = || Arc::new(UnitCell::new(ControllerState::after(previous.clone(), self.now_ms())));
-        *lock(&self.units) = self.cache().units.keys().map(|unit| (unit.clone(), create())).collect();
+        let create = || {
+            Arc::new(UnitCell::new(ControllerState::after(
+                previous.clone(),
+                self.now_ms(),
+            )))
+        };
+        *lock(&self.units) = self
+            .cache()
+            .units
+            .keys()
+            .map(|unit| (unit.clone(), create()))
+            .collect();
     }
 
     /// Replaces the cache and updates the routing table.
     pub(crate) fn publish(&self, cache: ResourceCache) {
         self.table.send_if_modified(|table| {
-            next_table(table, &cache).map(|next| *table = Arc::new(next)).is_some()
+            next_table(table, &cache)
+                .map(|next| *table = Arc::new(next))
+                .is_some()
         });
         self.cache.send_replace(Arc::new(cache));
         self.wake.notify_one();

@@ -36,7 +36,10 @@ pub(crate) async fn publish(app: App) {
 /// Builds the current status.
 pub(crate) fn status(app: &App) -> Status {
     let cache = app.cache();
-    let units = cache.units.iter().map(|(id, unit)| (id.clone(), unit_view(app, id, unit)));
+    let units = cache
+        .units
+        .iter()
+        .map(|(id, unit)| (id.clone(), unit_view(app, id, unit)));
     Status {
         at: Timestamp::now(),
         leader: app.leader.name(),
@@ -65,19 +68,33 @@ fn unit_view(app: &App, id: &UnitId, unit: &Unit) -> UnitView {
         ReplicaState::Primary { standbys, .. } => Some(standbys),
         _ => None,
     });
-    let lag = |dc: &DcId| standbys.and_then(|standbys| standbys.get(dc)).map(|standby| standby.lag_bytes);
+    let lag = |dc: &DcId| {
+        standbys
+            .and_then(|standbys| standbys.get(dc))
+            .map(|standby| standby.lag_bytes)
+    };
     let replicas = unit.spec.replicas.iter().map(|dc| {
         let seen = observed.report(dc);
         let age_ms = seen.map(|seen| seen.age_ms);
         let reporting = observed.fresh_report(dc).is_some();
         (
             dc.clone(),
-            ReplicaView { reporting, age_ms, report: seen.map(|s| s.report.clone()), lag_bytes: lag(dc) },
+            ReplicaView {
+                reporting,
+                age_ms,
+                report: seen.map(|s| s.report.clone()),
+                lag_bytes: lag(dc),
+            },
         )
     });
     let replicas: BTreeMap<_, _> = replicas.collect();
     let rpo = rpo_of(app, id, &observed, unit);
-    UnitView { unit: unit.clone(), waiting: app.unit(id).waiting(), replicas, rpo }
+    UnitView {
+        unit: unit.clone(),
+        waiting: app.unit(id).waiting(),
+        replicas,
+        rpo,
+    }
 }
 
 fn rpo_of(app: &App, id: &UnitId, observed: &ObservedState, unit: &Unit) -> CurrentRpo {
@@ -90,7 +107,15 @@ fn hosts(app: &App, cache: &ResourceCache) -> BTreeMap<HostId, HostView> {
     let view = |(name, host): (&HostId, &Host)| {
         let age_ms = observed.agents.get(name).map(|seen| app.age_ms(seen.at));
         let reporting = age_ms.is_some_and(|age| age <= app.timing().fresh_ms);
-        (name.clone(), HostView { dc: host.spec.dc.clone(), phase: host.status.phase, reporting, age_ms })
+        (
+            name.clone(),
+            HostView {
+                dc: host.spec.dc.clone(),
+                phase: host.status.phase,
+                reporting,
+                age_ms,
+            },
+        )
     };
     cache.hosts.iter().map(view).collect()
 }
@@ -103,25 +128,54 @@ fn current<'a, T>(
     age_ms: impl Fn(&T) -> u64,
     fresh_ms: u64,
 ) -> Vec<(u64, &'a HostId, &'a T)> {
-    let local = observations
-        .iter()
-        .filter(|(name, _)| cache.hosts.get(*name).is_some_and(|host| host.spec.dc == *dc));
-    let mut all: Vec<_> = local.map(|(name, seen)| (age_ms(seen), name, seen)).collect();
+    let local = observations.iter().filter(|(name, _)| {
+        cache
+            .hosts
+            .get(*name)
+            .is_some_and(|host| host.spec.dc == *dc)
+    });
+    let mut all: Vec<_> = local
+        .map(|(name, seen)| (age_ms(seen), name, seen))
+        .collect();
     all.sort_by_key(|(age_ms, ..)| *age_ms);
-    all.truncate(all.partition_point(|(age_ms, ..)| *age_ms <= fresh_ms).max(1));
+    all.truncate(
+        all.partition_point(|(age_ms, ..)| *age_ms <= fresh_ms)
+            .max(1),
+    );
     all
 }
 
 fn agents(app: &App, cache: &ResourceCache) -> BTreeMap<DcId, AgentView> {
     let (observed, fresh_ms) = (app.observed(), app.timing().fresh_ms);
     let view = |dc: &DcId| {
-        let agents = current(cache, dc, &observed.agents, |seen| app.age_ms(seen.at), fresh_ms);
-        let has_several = cache.hosts.values().filter(|host| host.spec.dc == *dc).nth(1).is_some();
+        let agents = current(
+            cache,
+            dc,
+            &observed.agents,
+            |seen| app.age_ms(seen.at),
+            fresh_ms,
+        );
+        let has_several = cache
+            .hosts
+            .values()
+            .filter(|host| host.spec.dc == *dc)
+            .nth(1)
+            .is_some();
         let mut instances = BTreeMap::new();
         for (_, host, seen) in &agents {
-            let qualify = |name: &String| if has_several { format!("{name}@{host}") } else { name.clone() };
-            instances
-                .extend(seen.report.instances.iter().map(|(name, report)| (qualify(name), report.clone())));
+            let qualify = |name: &String| {
+                if has_several {
+                    format!("{name}@{host}")
+                } else {
+                    name.clone()
+                }
+            };
+            instances.extend(
+                seen.report
+                    .instances
+                    .iter()
+                    .map(|(name, report)| (qualify(name), report.clone())),
+            );
         }
         let age_ms = agents.first().map(|(age_ms, ..)| *age_ms);
         AgentView {
@@ -132,23 +186,47 @@ fn agents(app: &App, cache: &ResourceCache) -> BTreeMap<DcId, AgentView> {
                 .iter()
                 .filter_map(|(.., seen)| seen.report.host)
                 .min_by_key(|host| host.disk_free_bytes),
-            versions: agents.first().map(|(.., seen)| seen.report.versions.clone()).unwrap_or_default(),
+            versions: agents
+                .first()
+                .map(|(.., seen)| seen.report.versions.clone())
+                .unwrap_or_default(),
         }
     };
-    cache.datacenters.keys().map(|dc| (dc.clone(), view(dc))).collect()
+    cache
+        .datacenters
+        .keys()
+        .map(|dc| (dc.clone(), view(dc)))
+        .collect()
 }
 
 fn gateways(app: &App, cache: &ResourceCache) -> BTreeMap<DcId, GatewayView> {
     let fresh_ms = app.timing().gateway_alive_ms();
     let observed = app.observed();
     let view = |dc: &DcId| {
-        let gateways = current(cache, dc, &observed.gateways, |seen| app.age_ms(seen.at), fresh_ms);
+        let gateways = current(
+            cache,
+            dc,
+            &observed.gateways,
+            |seen| app.age_ms(seen.at),
+            fresh_ms,
+        );
         let age_ms = gateways.first().map(|(age_ms, ..)| *age_ms);
-        let report = gateways.iter().map(|(.., seen)| seen.report.clone()).reduce(|mut sum, other| {
-            sum.merge(&other);
-            sum
-        });
-        GatewayView { reporting: age_ms.is_some_and(|age| age <= fresh_ms), age_ms, report }
+        let report = gateways
+            .iter()
+            .map(|(.., seen)| seen.report.clone())
+            .reduce(|mut sum, other| {
+                sum.merge(&other);
+                sum
+            });
+        GatewayView {
+            reporting: age_ms.is_some_and(|age| age <= fresh_ms),
+            age_ms,
+            report,
+        }
     };
-    cache.datacenters.keys().map(|dc| (dc.clone(), view(dc))).collect()
+    cache
+        .datacenters
+        .keys()
+        .map(|dc| (dc.clone(), view(dc)))
+        .collect()
 }

@@ -12,7 +12,8 @@ use crate::state::App;
 const INTERVAL: Duration = Duration::from_secs(10);
 /// Alarm threshold as a percentage of the quota. It leaves a busy platform several weeks.
 const WARN_PERCENT: u64 = 60;
-const REMEDY: &str = "run `dujiang store compact`, and check `dujiang get operations` for the cause";
+const REMEDY: &str =
+    "run `dujiang store compact`, and check `dujiang get operations` for the cause";
 
 /// Measures the store periodically.
 pub(crate) async fn run(app: App) {
@@ -29,12 +30,21 @@ pub(crate) async fn run(app: App) {
 /// Measures the store once and logs a change of the alarm.
 pub(crate) async fn measure(app: &App) -> dujiang_store::Result<()> {
     let size = app.store().size().await?;
-    let view = StoreView { bytes: size.bytes, quota_bytes: size.quota_bytes, alarm: alarm(&size) };
+    let view = StoreView {
+        bytes: size.bytes,
+        quota_bytes: size.quota_bytes,
+        alarm: alarm(&size),
+    };
     let before = app.size.send_replace(Some(view.clone()));
     let was_raised = before.is_some_and(|before| before.alarm.is_some());
     match &view.alarm {
         Some(alarm) if !was_raised => {
-            tracing::error!(bytes = view.bytes, quota = view.quota_bytes, alarm, "store size");
+            tracing::error!(
+                bytes = view.bytes,
+                quota = view.quota_bytes,
+                alarm,
+                "store size"
+            );
         }
         None if was_raised => tracing::info!(bytes = view.bytes, "store size alarm cleared"),
         _ => {}
@@ -47,7 +57,9 @@ fn alarm(size: &Size) -> Option<String> {
     let mib = |bytes: u64| bytes >> 20;
     if !size.alarms.is_empty() {
         let names = size.alarms.join(", ");
-        return Some(format!("etcd has raised {names} and rejects writes, which blocks failover: {REMEDY}"));
+        return Some(format!(
+            "etcd has raised {names} and rejects writes, which blocks failover: {REMEDY}"
+        ));
     }
     let percent = size.bytes.saturating_mul(100) / size.quota_bytes.max(1);
     (percent >= WARN_PERCENT).then(|| {
@@ -71,9 +83,21 @@ mod tests {
         };
         assert_eq!(alarm(&size(0, &[])), None);
         assert_eq!(alarm(&size(307, &[])), None);
-        assert!(alarm(&size(308, &[])).unwrap().contains("308 of 512 MiB (60 %)"));
+        assert!(
+            alarm(&size(308, &[]))
+                .unwrap()
+                .contains("308 of 512 MiB (60 %)")
+        );
         assert!(alarm(&size(700, &[])).unwrap().contains("136 %"));
         assert!(alarm(&size(1, &["NOSPACE"])).unwrap().contains("NOSPACE"));
-        assert!(alarm(&Size { bytes: 1, quota_bytes: 0, alarms: vec![] }).is_some(), "a zero quota is full");
+        assert!(
+            alarm(&Size {
+                bytes: 1,
+                quota_bytes: 0,
+                alarms: vec![]
+            })
+            .is_some(),
+            "a zero quota is full"
+        );
     }
 }

@@ -53,7 +53,12 @@ impl Sender {
         id: Option<Revision>,
         data: &impl serde::Serialize,
     ) -> Result<(), Closed> {
-        self.send(encode(name, id, &serde_json::to_string(data).map_err(|_| Closed)?)).await
+        self.send(encode(
+            name,
+            id,
+            &serde_json::to_string(data).map_err(|_| Closed)?,
+        ))
+        .await
     }
 
     /// Sends an [encoded](encode) event, waiting for a reader that is slow but not for one that has stalled.
@@ -62,7 +67,10 @@ impl Sender {
             Ok(()) => Ok(()),
             Err(mpsc::error::SendTimeoutError::Closed(_)) => Err(Closed),
             Err(mpsc::error::SendTimeoutError::Timeout(_)) => {
-                tracing::info!(stall_s = STALL_MAX.as_secs(), "disconnecting a stalled watch client");
+                tracing::info!(
+                    stall_s = STALL_MAX.as_secs(),
+                    "disconnecting a stalled watch client"
+                );
                 // A graceful end would block on the same stalled connection.
                 self.disconnect.now();
                 Err(Closed)
@@ -108,16 +116,37 @@ where
     if !app.leader.is_store_reachable() {
         return Err(store_unreachable());
     }
-    let permit = Arc::clone(if caller.machine.is_some() { &app.machine_streams } else { &app.streams })
-        .try_acquire_owned()
-        .map_err(|_| ApiError::retry_after(1, Code::Overloaded, "too many open watches; try again later"))?;
+    let permit = Arc::clone(if caller.machine.is_some() {
+        &app.machine_streams
+    } else {
+        &app.streams
+    })
+    .try_acquire_owned()
+    .map_err(|_| {
+        ApiError::retry_after(
+            1,
+            Code::Overloaded,
+            "too many open watches; try again later",
+        )
+    })?;
     app.metrics.streams.inc();
     let (events, received) = mpsc::channel(EVENTS_MAX);
-    tokio::spawn(produce(Sender { events, disconnect, app: app.clone(), _permit: permit }));
+    tokio::spawn(produce(Sender {
+        events,
+        disconnect,
+        app: app.clone(),
+        _permit: permit,
+    }));
     let events = stream::unfold(received, async |mut received: mpsc::Receiver<Bytes>| {
         let event = tokio::time::timeout(KEEP_ALIVE, received.recv()).await;
-        Some((Ok::<_, Infallible>(event.unwrap_or(Some(Bytes::from_static(b":\n\n")))?), received))
+        Some((
+            Ok::<_, Infallible>(event.unwrap_or(Some(Bytes::from_static(b":\n\n")))?),
+            received,
+        ))
     });
-    let headers = [(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-store")];
+    let headers = [
+        (header::CONTENT_TYPE, "text/event-stream"),
+        (header::CACHE_CONTROL, "no-store"),
+    ];
     Ok((headers, Body::from_stream(events)).into_response())
 }

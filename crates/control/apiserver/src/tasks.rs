@@ -42,7 +42,11 @@ async fn watch_store(app: &App) -> dujiang_store::Result<Infallible> {
     let mut watch = app.store().watch("", app.cache().revision).await?;
     loop {
         let batch = watch.next().await?;
-        if !batch.events.iter().all(|event| event.key().starts_with(leader::PREFIX)) {
+        if !batch
+            .events
+            .iter()
+            .all(|event| event.key().starts_with(leader::PREFIX))
+        {
             let mut cache = ResourceCache::clone(&app.cache());
             cache.apply(&batch);
             // Copying the cache costs more than applying a batch, so one copy serves all that have arrived.
@@ -77,7 +81,10 @@ pub(crate) async fn run_election(app: App) {
 }
 
 async fn workers_respond(app: &App) -> bool {
-    matches!(timeout(WORKER_STALL_MAX, app.workers.spawn(async {})).await, Ok(Ok(())))
+    matches!(
+        timeout(WORKER_STALL_MAX, app.workers.spawn(async {})).await,
+        Ok(Ok(()))
+    )
 }
 
 async fn workers_stalled(app: &App) {

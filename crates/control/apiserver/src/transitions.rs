@@ -30,16 +30,29 @@ pub struct Transitions(BTreeMap<UnitId, VecDeque<Transition>>);
 
 impl Transitions {
     /// Records the differences between two consecutive reports of an agent.
-    pub(crate) fn record(&mut self, before: Option<&AgentReport>, now: &AgentReport, at: Timestamp) {
+    pub(crate) fn record(
+        &mut self,
+        before: Option<&AgentReport>,
+        now: &AgentReport,
+        at: Timestamp,
+    ) {
         for (unit, report) in &now.units {
-            let previous =
-                before.and_then(|before| before.units.get(unit)).map(|before| label(&before.state));
-            let Some((state, epoch)) = label(&report.state) else { continue };
+            let previous = before
+                .and_then(|before| before.units.get(unit))
+                .map(|before| label(&before.state));
+            let Some((state, epoch)) = label(&report.state) else {
+                continue;
+            };
             if previous.flatten().as_ref() == Some(&(state.clone(), epoch)) {
                 continue;
             }
             let transitions = self.0.entry(unit.clone()).or_default();
-            transitions.push_back(Transition { at, dc: now.dc.clone(), state, epoch });
+            transitions.push_back(Transition {
+                at,
+                dc: now.dc.clone(),
+                state,
+                epoch,
+            });
             if transitions.len() > TRANSITIONS_MAX {
                 transitions.pop_front();
             }
@@ -65,7 +78,9 @@ fn label(state: &ReplicaState) -> Option<(String, Option<Epoch>)> {
         ReplicaState::Stopped { sealed: None } => ("stopped".to_owned(), None),
         ReplicaState::Starting
         | ReplicaState::Primary { open: false, .. }
-        | ReplicaState::Following { streaming: false, .. } => return None,
+        | ReplicaState::Following {
+            streaming: false, ..
+        } => return None,
         ReplicaState::Detached { epoch } => ("detached".to_owned(), Some(*epoch)),
         ReplicaState::Following { epoch, .. } => ("following".to_owned(), Some(*epoch)),
         ReplicaState::Primary { epoch, .. } => ("primary".to_owned(), Some(*epoch)),

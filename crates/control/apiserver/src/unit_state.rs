@@ -35,21 +35,35 @@ impl ObservedState {
             now_ms: app.now_ms(),
             wall: Timestamp::now(),
             timing: Timing::of(unit.status.timing),
-            context: SafetyContext { timing: cache.timing(), ..SafetyContext::default() },
+            context: SafetyContext {
+                timing: cache.timing(),
+                ..SafetyContext::default()
+            },
         };
-        let Ok(id) = UnitId::new(unit.name()) else { return state };
+        let Ok(id) = UnitId::new(unit.name()) else {
+            return state;
+        };
         for (dc, placement) in &unit.status.placement {
-            let Some(seen) = observed.agents.get(&placement.host) else { continue };
+            let Some(seen) = observed.agents.get(&placement.host) else {
+                continue;
+            };
             let age_ms = app.age_ms(seen.at);
             let report = seen.report.units.get(&id).cloned();
-            state.reports.extend(report.map(|report| (dc.clone(), Observation { report, age_ms })));
+            state
+                .reports
+                .extend(report.map(|report| (dc.clone(), Observation { report, age_ms })));
             // The home's last report, even if stale, gives the load that a failover target must absorb.
             if age_ms <= state.timing.fresh_ms || *dc == unit.status.home {
-                state.context.hosts.extend(seen.report.host.map(|stats| (dc.clone(), stats)));
                 state
                     .context
-                    .replica_stats
-                    .extend(seen.report.replica_stats.get(&id).map(|stats| (dc.clone(), *stats)));
+                    .hosts
+                    .extend(seen.report.host.map(|stats| (dc.clone(), stats)));
+                state.context.replica_stats.extend(
+                    seen.report
+                        .replica_stats
+                        .get(&id)
+                        .map(|stats| (dc.clone(), *stats)),
+                );
             }
         }
         state.gateways = gateways(app, &cache, &observed, &id, unit);
@@ -79,7 +93,9 @@ impl ObservedState {
 
     /// Like [`Self::report`], if the report is fresh.
     pub fn fresh_report(&self, dc: &DcId) -> Option<&ReplicaReport> {
-        self.report(dc).filter(|seen| seen.age_ms <= self.timing.fresh_ms).map(|seen| &seen.report)
+        self.report(dc)
+            .filter(|seen| seen.age_ms <= self.timing.fresh_ms)
+            .map(|seen| &seen.report)
     }
 }
 
@@ -92,7 +108,8 @@ fn gateways(
     id: &UnitId,
     unit: &Unit,
 ) -> BTreeMap<DcId, Observation<GatewayReport>> {
-    let is_draining = matches!(unit.status.phase, Phase::Holding { .. }) || unit.status.handover().is_some();
+    let is_draining =
+        matches!(unit.status.phase, Phase::Holding { .. }) || unit.status.handover().is_some();
     let hosts: Vec<&HostId> = if is_draining {
         observed.gateways.keys().collect()
     } else {
@@ -100,13 +117,25 @@ fn gateways(
     };
     let mut combined = BTreeMap::<DcId, Observation<GatewayReport>>::new();
     for name in hosts {
-        let (Some(host), Some(seen)) = (cache.hosts.get(name), observed.gateways.get(name)) else { continue };
+        let (Some(host), Some(seen)) = (cache.hosts.get(name), observed.gateways.get(name)) else {
+            continue;
+        };
         let age_ms = app.age_ms(seen.at);
         if age_ms > Timing::of(unit.status.timing).gateway_alive_ms() {
             continue;
         }
-        let in_flight = seen.report.in_flight.get(id).map(|count| (id.clone(), *count)).into_iter().collect();
-        let report = GatewayReport { table: seen.report.table, in_flight, ..GatewayReport::default() };
+        let in_flight = seen
+            .report
+            .in_flight
+            .get(id)
+            .map(|count| (id.clone(), *count))
+            .into_iter()
+            .collect();
+        let report = GatewayReport {
+            table: seen.report.table,
+            in_flight,
+            ..GatewayReport::default()
+        };
         if let Some(sum) = combined.get_mut(&host.spec.dc) {
             sum.report.merge(&report);
             sum.age_ms = sum.age_ms.min(age_ms);
@@ -123,21 +152,43 @@ fn serving(app: &App, cache: &ResourceCache, observed: &Observed, unit: &Unit) -
     let is_fresh = |at| app.age_ms(at) <= timing.fresh_ms;
     let is_available = |dc: &&DcId| {
         let Some(host) = unit.status.host_in(dc) else {
-            return observed.data_centers.get(*dc).copied().is_some_and(is_fresh);
+            return observed
+                .data_centers
+                .get(*dc)
+                .copied()
+                .is_some_and(is_fresh);
         };
         // A gateway that never reported is ignored; one that stopped reporting counts as down.
-        observed.agents.get(host).is_some_and(|seen| is_fresh(seen.at))
-            && observed.gateways.get(host).is_none_or(|seen| app.age_ms(seen.at) <= timing.gateway_alive_ms())
+        observed
+            .agents
+            .get(host)
+            .is_some_and(|seen| is_fresh(seen.at))
+            && observed
+                .gateways
+                .get(host)
+                .is_none_or(|seen| app.age_ms(seen.at) <= timing.gateway_alive_ms())
     };
     Serving {
-        available: cache.datacenters.keys().filter(is_available).cloned().collect(),
+        available: cache
+            .datacenters
+            .keys()
+            .filter(is_available)
+            .cloned()
+            .collect(),
         total: cache.datacenters.len(),
     }
 }
 
 /// Counts the unfinished moves of other units that were requested before this unit's.
 fn earlier_moves(cache: &ResourceCache, unit: &UnitId) -> usize {
-    let moves = || cache.operations.values().filter(|operation| operation.spec.is::<Move>());
+    let moves = || {
+        cache
+            .operations
+            .values()
+            .filter(|operation| operation.spec.is::<Move>())
+    };
     let own = moves().find(|operation| operation.spec.target.name == unit.as_str());
-    moves().filter(|other| own.is_none_or(|own| other.metadata.created_at < own.metadata.created_at)).count()
+    moves()
+        .filter(|other| own.is_none_or(|own| other.metadata.created_at < own.metadata.created_at))
+        .count()
 }

@@ -37,13 +37,31 @@ pub(crate) async fn plan(
     change: &UserChange,
     share: Option<&str>,
 ) -> ApiResult<Planned> {
-    let UserChange::Set { display, roles, disabled, service, was, .. } = change else {
-        let Stored { value: user, revision } = require_user(app, name).await?;
+    let UserChange::Set {
+        display,
+        roles,
+        disabled,
+        service,
+        was,
+        ..
+    } = change
+    else {
+        let Stored {
+            value: user,
+            revision,
+        } = require_user(app, name).await?;
         if *change == UserChange::Delete {
             let key = users::key(name);
             let summary = format!("delete user {name} ({})", join(&user.roles));
-            let txn = Txn::new().check(&*key, revision).delete(key).delete(factors::key(name));
-            return Ok(Planned { txn, password: None, summary });
+            let txn = Txn::new()
+                .check(&*key, revision)
+                .delete(key)
+                .delete(factors::key(name));
+            return Ok(Planned {
+                txn,
+                password: None,
+                summary,
+            });
         }
         let summary = format!("reset the credentials of {name}");
         let (password, hash) = one_time_password(app, user.service, share).await?;
@@ -63,21 +81,49 @@ pub(crate) async fn plan(
             summary,
         });
     };
-    let roles: BTreeSet<Grant> =
-        roles.iter().map(|role| role.parse()).collect::<Result<_, _>>().map_err(ApiError::invalid)?;
-    let new_roles = format!("{}{}", join(&roles), if *disabled { ", disabled" } else { "" });
+    let roles: BTreeSet<Grant> = roles
+        .iter()
+        .map(|role| role.parse())
+        .collect::<Result<_, _>>()
+        .map_err(ApiError::invalid)?;
+    let new_roles = format!(
+        "{}{}",
+        join(&roles),
+        if *disabled { ", disabled" } else { "" }
+    );
     let old = users::get(&**app.store(), name).await?;
     if old.as_ref().map(|old| access_of(&old.value)) != *was {
         return Err(conflict_error(app, name).await?);
     }
     check_scopes(app, &roles, old.as_ref().map(|old| &old.value.roles)).await?;
-    if let Some(Stored { value: user, revision }) = old {
+    if let Some(Stored {
+        value: user,
+        revision,
+    }) = old
+    {
         let disabled_note = if user.disabled { " (disabled)" } else { "" };
-        let summary = format!("change {name}{disabled_note} from {} to {new_roles}", join(&user.roles));
+        let summary = format!(
+            "change {name}{disabled_note} from {} to {new_roles}",
+            join(&user.roles)
+        );
         // A new generation keeps old sessions invalid after the user is enabled again.
-        let generation = if *disabled { Uuid::new_v4() } else { user.generation };
-        let user = users::User { display: display.clone(), roles, disabled: *disabled, generation, ..user };
-        return Ok(Planned { txn: save(name, revision, &user)?, password: None, summary });
+        let generation = if *disabled {
+            Uuid::new_v4()
+        } else {
+            user.generation
+        };
+        let user = users::User {
+            display: display.clone(),
+            roles,
+            disabled: *disabled,
+            generation,
+            ..user
+        };
+        return Ok(Planned {
+            txn: save(name, revision, &user)?,
+            password: None,
+            summary,
+        });
     }
     if app.store().list(users::PREFIX).await?.entries.len() >= USERS_MAX {
         return Err(ApiError::new(
@@ -98,25 +144,39 @@ pub(crate) async fn plan(
         generation: Uuid::new_v4(),
         created_at: Timestamp::now(),
     };
-    let summary =
-        format!("create {} {name} as {new_roles}", if *service { "service account" } else { "user" });
-    Ok(Planned { txn: save(name, Revision(0), &user)?, password, summary })
+    let summary = format!(
+        "create {} {name} as {new_roles}",
+        if *service { "service account" } else { "user" }
+    );
+    Ok(Planned {
+        txn: save(name, Revision(0), &user)?,
+        password,
+        summary,
+    })
 }
 
 /// Builds a conflict error that names the last editor from the audit log.
 pub(crate) async fn conflict_error(app: &App, name: &str) -> ApiResult<ApiError> {
     let key = users::key(name);
-    let mentions_user =
-        |entry: &Entry| [&entry.before, &entry.after].iter().any(|side| side.get(&key).is_some());
+    let mentions_user = |entry: &Entry| {
+        [&entry.before, &entry.after]
+            .iter()
+            .any(|side| side.get(&key).is_some())
+    };
     let last = app.audit_log.read(None, 1, mentions_user).await?;
     // An approved change is attributed to its requester.
-    let by = last.first().map_or("another user", |entry| entry.approval.as_deref().unwrap_or(&entry.user));
+    let by = last.first().map_or("another user", |entry| {
+        entry.approval.as_deref().unwrap_or(&entry.user)
+    });
     let detail = format!("{name} was changed by {by} in the meantime; review the change and retry");
     Ok(ApiError::new(Code::RevisionConflict, detail))
 }
 
 pub(crate) fn access_of(user: &users::User) -> UserAccess {
-    UserAccess { roles: user.roles.iter().map(ToString::to_string).collect(), disabled: user.disabled }
+    UserAccess {
+        roles: user.roles.iter().map(ToString::to_string).collect(),
+        disabled: user.disabled,
+    }
 }
 
 /// Checks that newly granted roles refer to existing scopes.
@@ -125,13 +185,22 @@ async fn check_scopes(
     roles: &BTreeSet<Grant>,
     previous: Option<&BTreeSet<Grant>>,
 ) -> ApiResult<()> {
-    let new = roles.iter().filter(|role| !previous.is_some_and(|previous| previous.contains(role)));
+    let new = roles
+        .iter()
+        .filter(|role| !previous.is_some_and(|previous| previous.contains(role)));
     for grant in new {
-        let (Some(scope), Some(key)) = (&grant.scope, grant.scope_key()) else { continue };
+        let (Some(scope), Some(key)) = (&grant.scope, grant.scope_key()) else {
+            continue;
+        };
         if app.store().get(&key).await?.is_none() {
-            let kind =
-                if grant.role.is_tenant_role() { "tenant, project or environment" } else { "data center" };
-            return Err(ApiError::invalid(format!("roles: {kind} {scope} does not exist")));
+            let kind = if grant.role.is_tenant_role() {
+                "tenant, project or environment"
+            } else {
+                "data center"
+            };
+            return Err(ApiError::invalid(format!(
+                "roles: {kind} {scope} does not exist"
+            )));
         }
     }
     Ok(())
@@ -163,8 +232,12 @@ async fn one_time_password(
 /// Writes a user and clears the lockout.
 fn save(name: &str, revision: Revision, user: &users::User) -> ApiResult<Txn> {
     let key = users::key(name);
-    let txn = Txn::new().check(&*key, revision).put(key, codec::encode(user)?);
-    Ok(txn.delete(users::failures_key(name, false)).delete(users::failures_key(name, true)))
+    let txn = Txn::new()
+        .check(&*key, revision)
+        .put(key, codec::encode(user)?);
+    Ok(txn
+        .delete(users::failures_key(name, false))
+        .delete(users::failures_key(name, true)))
 }
 
 /// Whether four-eyes approval applies: an activated, unscoped approver exists who differs from the caller or from some
@@ -174,16 +247,25 @@ pub async fn approval_required(app: &App, caller: &str) -> ApiResult<bool> {
     let production = app.policies.spec().production;
     let (mut requesters, mut approvers) = (BTreeSet::from([caller]), BTreeSet::new());
     for entry in &listing.entries {
-        let (name, user) = (&entry.key[users::PREFIX.len()..], codec::decode::<users::User>(entry)?.value);
-        let has_role = |role: &Role| user.is_activated() && user.roles.contains(&Grant::from(*role));
+        let (name, user) = (
+            &entry.key[users::PREFIX.len()..],
+            codec::decode::<users::User>(entry)?.value,
+        );
+        let has_role =
+            |role: &Role| user.is_activated() && user.roles.contains(&Grant::from(*role));
         if has_role(&Role::Administrator) {
             requesters.insert(name);
         }
         // Outside production the first user has every role, and must still be able to work alone.
-        let has_all = Role::ALL.iter().filter(|role| !role.is_tenant_role()).all(has_role);
+        let has_all = Role::ALL
+            .iter()
+            .filter(|role| !role.is_tenant_role())
+            .all(has_role);
         if has_role(&Role::Approver) && (production || !has_all) {
             approvers.insert(name);
         }
     }
-    Ok(approvers.iter().any(|approver| requesters.iter().any(|requester| requester != approver)))
+    Ok(approvers
+        .iter()
+        .any(|approver| requesters.iter().any(|requester| requester != approver)))
 }

@@ -40,7 +40,9 @@ impl Visibility {
             return self.includes_key(kinds, &format!("{}/{}", target("kind"), target("name")));
         }
 
-        kinds.find(&document.kind).is_some_and(|kind| self.includes_key(kinds, &kind.key(document.name())))
+        kinds
+            .find(&document.kind)
+            .is_some_and(|kind| self.includes_key(kinds, &kind.key(document.name())))
     }
 
     /// The visible part of the platform's status. Every field is named, so that a new one is not disclosed by default.
@@ -49,7 +51,9 @@ impl Visibility {
             return status;
         }
 
-        status.unreadable.retain(|key, _| self.includes_key(kinds, key));
+        status
+            .unreadable
+            .retain(|key, _| self.includes_key(kinds, key));
         status.operations.retain(|operation| {
             let target = &operation.spec.target;
             self.includes_key(kinds, &format!("{}/{}", target.kind, target.name))
@@ -76,5 +80,8 @@ impl Visibility {
 /// The name in a store key or request path, if the kind belongs to tenants.
 pub(crate) fn owned_name<'a>(kinds: &Registry, key: &'a str) -> Option<&'a str> {
     let mut segments = key.split('/');
-    kinds.get(segments.next()?).filter(|kind| kind.access.is_tenant_owned()).and(segments.next())
+    kinds
+        .get(segments.next()?)
+        .filter(|kind| kind.access.is_tenant_owned())
+        .and(segments.next())
 }

@@ -23,11 +23,15 @@ impl AdmissionStep for ApplicationAdmission {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
         let (caller, old) = (request.caller, request.old.as_ref());
         // The rollout that the change belongs to has checked its privileges, and has been approved.
-        let Some(new) = request.new.as_mut().filter(|_| !request.by_controller) else { return Ok(()) };
+        let Some(new) = request.new.as_mut().filter(|_| !request.by_controller) else {
+            return Ok(());
+        };
         let needs_approval = match &*new.kind {
             ApplicationSpec::KIND if !caller.has_certificate() => {
-                let (new, old) =
-                    (typed::<ApplicationSpec>(new)?.spec, old.map(typed).transpose()?.map(|old| old.spec));
+                let (new, old) = (
+                    typed::<ApplicationSpec>(new)?.spec,
+                    old.map(typed).transpose()?.map(|old| old.spec),
+                );
                 // All agents of an installation run as root, or none does.
                 check_privileges(&new, old.as_ref(), nix::unistd::geteuid().is_root())?;
                 let behavior = |spec: &ApplicationSpec| {
@@ -44,7 +48,9 @@ impl AdmissionStep for ApplicationAdmission {
             }
             ConfigSpec::KIND => {
                 let mut config = typed::<ConfigSpec>(new)?;
-                config.status.record(&config.spec.values, &caller.name, Timestamp::now());
+                config
+                    .status
+                    .record(&config.spec.values, &caller.name, Timestamp::now());
                 *new = config.to_document();
                 return Ok(());
             }
@@ -54,7 +60,8 @@ impl AdmissionStep for ApplicationAdmission {
             }
             ApiSpec::KIND => {
                 let api = typed::<ApiSpec>(new)?.spec;
-                let exposure = |api: &ApiSpec| (api.zone, api.prefixes.clone(), api.hostname.clone());
+                let exposure =
+                    |api: &ApiSpec| (api.zone, api.prefixes.clone(), api.hostname.clone());
                 let old = old.map(typed::<ApiSpec>).transpose()?.map(|old| old.spec);
                 // Subscribers keep their access when the zone is removed, so that needs approval too.
                 let was_published = old.as_ref().is_some_and(|old| old.zone.is_some());
@@ -62,15 +69,22 @@ impl AdmissionStep for ApplicationAdmission {
                     && old.is_none_or(|old| exposure(&old) != exposure(&api))
             }
             SubscriptionSpec::KIND if old.is_none_or(|old| old.spec != new.spec) => {
-                let SubscriptionSpec { api, application, .. } = typed(new)?.spec;
+                let SubscriptionSpec {
+                    api, application, ..
+                } = typed(new)?.spec;
                 let api = app.require::<ApiSpec>(&api).await?.spec;
-                admit_api_use(&zones(app).await?, &api, application.as_ref().map(AppId::as_str))
-                    .map_err(ApiError)?
+                admit_api_use(
+                    &zones(app).await?,
+                    &api,
+                    application.as_ref().map(AppId::as_str),
+                )
+                .map_err(ApiError)?
             }
             _ => return Ok(()),
         };
         // As elsewhere, an administrator works alone until there is an approver.
-        let works_alone = caller.is_administrator() && !approval_required(app, &caller.name).await?;
+        let works_alone =
+            caller.is_administrator() && !approval_required(app, &caller.name).await?;
         request.needs_approval = Some(needs_approval && !works_alone);
         Ok(())
     }
@@ -82,7 +96,10 @@ fn typed<K: Kind>(document: &Document) -> ApiResult<Object<K>> {
 
 /// The part of the inventory that determines each application's zone.
 pub async fn zones(app: &App) -> ApiResult<Inventory> {
-    Ok(Inventory::of(&app.documents(&[ApplicationSpec::PLURAL, EnvironmentSpec::PLURAL], None).await?))
+    Ok(Inventory::of(
+        &app.documents(&[ApplicationSpec::PLURAL, EnvironmentSpec::PLURAL], None)
+            .await?,
+    ))
 }
 
 /// The key of the application with this name.
@@ -111,8 +128,8 @@ pub fn required_privileges(
     old: Option<&ApplicationSpec>,
     has_own_user: bool,
 ) -> Vec<Privilege> {
-    let keeps_code =
-        old.is_some_and(|old| old.template() == new.template() && (new.suspended || !old.suspended));
+    let keeps_code = old
+        .is_some_and(|old| old.template() == new.template() && (new.suspended || !old.suspended));
     let keeps_routes = old.is_some_and(|old| old.shares_default_host() && old.routes == new.routes);
 
     let mut required = Vec::new();
@@ -134,12 +151,15 @@ fn check_privileges(
     has_own_user: bool,
 ) -> ApiResult<()> {
     let change = match required_privileges(new, old, has_own_user).first() {
-        Some(Privilege::Sdk | Privilege::Unisolated) => "a program that runs as the platform's user",
+        Some(Privilege::Sdk | Privilege::Unisolated) => {
+            "a program that runs as the platform's user"
+        }
         Some(Privilege::SharedRoutes) => "routes that are not bound to a hostname",
         None => return Ok(()),
     };
-    let detail =
-        format!("changing {change} requires an operator certificate; use one, or edit the platform manifest");
+    let detail = format!(
+        "changing {change} requires an operator certificate; use one, or edit the platform manifest"
+    );
     Err(ApiError::new(Code::Forbidden, detail))
 }
 
@@ -149,7 +169,10 @@ fn encrypt(app: &App, mut secret: Object<SecretSpec>) -> ApiResult<Object<Secret
 }
 
 /// Encrypts the values that are in plain text, and checks that the others belong to the key.
-pub fn encrypt_values(key: &ApplicationKey, secrets: &mut BTreeMap<String, String>) -> ApiResult<()> {
+pub fn encrypt_values(
+    key: &ApplicationKey,
+    secrets: &mut BTreeMap<String, String>,
+) -> ApiResult<()> {
     for (name, value) in secrets {
         if !value.starts_with(ENCRYPTED_PREFIX) {
             *value = key.encrypt(name, value).map_err(ApiError::internal)?;
@@ -171,19 +194,40 @@ mod tests {
     #[test]
     fn users_change_only_isolated_programs_and_their_own_routes() {
         let spec = |changes: Value| -> ApplicationSpec {
-            let mut spec =
-                json!({"command": "a", "data_centers": [], "instances": 1, "port": 9000, "routes": []});
-            spec.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+            let mut spec = json!({"command": "a", "data_centers": [], "instances": 1, "port": 9000, "routes": []});
+            spec.as_object_mut()
+                .unwrap()
+                .extend(changes.as_object().unwrap().clone());
             serde_json::from_value(spec).unwrap()
         };
         for (old, new, has_own_user, is_allowed) in [
-            (json!({}), json!({"command": "b", "routes": [{"prefix": "/"}]}), true, true),
+            (
+                json!({}),
+                json!({"command": "b", "routes": [{"prefix": "/"}]}),
+                true,
+                true,
+            ),
             (json!({}), json!({"command": "b"}), false, false),
             (json!({}), json!({"image": "b"}), false, true),
             (json!({}), json!({"hostnames": ["*"]}), true, false),
-            (json!({"sdk": true}), json!({"sdk": true, "instances": 2}), true, true),
-            (json!({"sdk": true}), json!({"sdk": true, "args": ["b"]}), true, false),
-            (json!({"sdk": true}), json!({"sdk": true, "routes": [{"prefix": "/"}]}), true, false),
+            (
+                json!({"sdk": true}),
+                json!({"sdk": true, "instances": 2}),
+                true,
+                true,
+            ),
+            (
+                json!({"sdk": true}),
+                json!({"sdk": true, "args": ["b"]}),
+                true,
+                false,
+            ),
+            (
+                json!({"sdk": true}),
+                json!({"sdk": true, "routes": [{"prefix": "/"}]}),
+                true,
+                false,
+            ),
         ] {
             let result = check_privileges(&spec(new.clone()), Some(&spec(old)), has_own_user);
             assert_eq!(result.is_ok(), is_allowed, "{new}");

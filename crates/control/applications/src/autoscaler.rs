@@ -29,10 +29,20 @@ struct Autoscaler {
 
 impl Autoscaler {
     /// `load` is that of the busiest instance relative to its target; `None` if it is unknown.
-    fn decide(&mut self, spec: AutoscaleSpec, current: u16, load: Option<f64>, now: Instant) -> u16 {
+    fn decide(
+        &mut self,
+        spec: AutoscaleSpec,
+        current: u16,
+        load: Option<f64>,
+        now: Instant,
+    ) -> u16 {
         // A rate that covers the last change does not describe the current instances.
-        let is_settled = self.scaled_at.is_none_or(|at| now >= at + WINDOW + INTERVAL);
-        let load = load.filter(|load| is_settled && (load - 1.0).abs() > TOLERANCE).unwrap_or(1.0);
+        let is_settled = self
+            .scaled_at
+            .is_none_or(|at| now >= at + WINDOW + INTERVAL);
+        let load = load
+            .filter(|load| is_settled && (load - 1.0).abs() > TOLERANCE)
+            .unwrap_or(1.0);
         let needed = (spec.min..spec.max)
             .find(|count| f64::from(*count) >= f64::from(current) * load)
             .unwrap_or(spec.max);
@@ -42,7 +52,11 @@ impl Autoscaler {
         }
         let (since, most) = self.low.get_or_insert((now, needed));
         *most = needed.max(*most);
-        if now >= *since + SCALE_DOWN_DELAY { *most } else { current }
+        if now >= *since + SCALE_DOWN_DELAY {
+            *most
+        } else {
+            current
+        }
     }
 }
 
@@ -53,12 +67,19 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
         let cache = app.cache();
         autoscalers.retain(|name, _| cache.applications.contains_key(name));
         for (name, application) in &cache.applications {
-            let Some(spec) = application.spec.autoscale else { continue };
-            let (autoscaler, load) =
-                (autoscalers.entry(name.clone()).or_default(), load(&app, name.as_str(), spec).await);
+            let Some(spec) = application.spec.autoscale else {
+                continue;
+            };
+            let (autoscaler, load) = (
+                autoscalers.entry(name.clone()).or_default(),
+                load(&app, name.as_str(), spec).await,
+            );
             let needed = autoscaler.decide(spec, application.spec.instances, load, Instant::now());
             if needed != application.spec.instances && scale(&app, application, needed).await? {
-                *autoscaler = Autoscaler { scaled_at: Some(Instant::now()), low: None };
+                *autoscaler = Autoscaler {
+                    scaled_at: Some(Instant::now()),
+                    low: None,
+                };
             }
         }
     }
@@ -66,8 +87,14 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
 
 async fn load(app: &App, name: &str, spec: AutoscaleSpec) -> Option<f64> {
     let targets = [
-        ("dujiang_sidecar_cpu_seconds_total", spec.cpu_millis.map(|millis| f64::from(millis) / 1e3)),
-        ("dujiang_sidecar_responses_total", spec.requests_per_second.map(f64::from)),
+        (
+            "dujiang_sidecar_cpu_seconds_total",
+            spec.cpu_millis.map(|millis| f64::from(millis) / 1e3),
+        ),
+        (
+            "dujiang_sidecar_responses_total",
+            spec.requests_per_second.map(f64::from),
+        ),
     ];
     let queries = targets.iter().filter_map(|(metric, target)| {
         Some(format!(
@@ -88,12 +115,15 @@ async fn load(app: &App, name: &str, spec: AutoscaleSpec) -> Option<f64> {
 async fn scale(app: &App, cached: &Application, needed: u16) -> ApiResult<bool> {
     let _lock = app.write_lock.lock().await;
     let stored = app.resources.get::<ApplicationSpec>(cached.name()).await?;
-    let Some(mut application) = stored.filter(|it| it.metadata.generation == cached.metadata.generation)
+    let Some(mut application) =
+        stored.filter(|it| it.metadata.generation == cached.metadata.generation)
     else {
         return Ok(false);
     };
-    let (inventory, old) =
-        (Inventory::of(&app.documents(Inventory::KINDS, None).await?), application.to_document());
+    let (inventory, old) = (
+        Inventory::of(&app.documents(Inventory::KINDS, None).await?),
+        application.to_document(),
+    );
     let current = std::mem::replace(&mut application.spec.instances, needed);
     while application.spec.instances > current
         && admission::admit(
@@ -116,7 +146,12 @@ async fn scale(app: &App, cached: &Application, needed: u16) -> ApiResult<bool> 
         );
         return Ok(false);
     }
-    tracing::info!(application = cached.name(), from = current, to = application.spec.instances, "scaling");
+    tracing::info!(
+        application = cached.name(),
+        from = current,
+        to = application.spec.instances,
+        "scaling"
+    );
     application.metadata.generation += 1;
     app.save(application).await.map(|_| true)
 }
@@ -127,7 +162,12 @@ mod tests {
 
     #[test]
     fn scales_up_at_once_and_down_after_a_delay() {
-        let spec = AutoscaleSpec { min: 2, max: 8, cpu_millis: None, requests_per_second: Some(1) };
+        let spec = AutoscaleSpec {
+            min: 2,
+            max: 8,
+            cpu_millis: None,
+            requests_per_second: Some(1),
+        };
         let (mut autoscaler, start) = (Autoscaler::default(), Instant::now());
         for (second, current, load, expected) in [
             (0, 1, None, 2),

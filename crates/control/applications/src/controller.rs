@@ -21,13 +21,17 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let cache = app.cache();
-        for cached in
-            cache.applications.values().filter(|it| !rollout::is_complete(it) || it.spec.image.is_some())
+        for cached in cache
+            .applications
+            .values()
+            .filter(|it| !rollout::is_complete(it) || it.spec.image.is_some())
         {
             let (hosts, mut status) = (observe(&app, cached), cached.status.clone());
             if !rollout::is_complete(cached) {
-                let has_unit =
-                    cache.units.values().any(|unit| unit.spec.application.as_str() == cached.name());
+                let has_unit = cache
+                    .units
+                    .values()
+                    .any(|unit| unit.spec.application.as_str() == cached.name());
                 let created = if cached.spec.database && !has_unit && !cached.spec.suspended {
                     create_unit(&app, cached).await
                 } else {
@@ -59,8 +63,13 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
             }
             let _lock = app.write_lock.lock().await;
             let stored = app.resources.get::<ApplicationSpec>(cached.name()).await?;
-            if let Some(stored) = stored.filter(|it| it.metadata.revision == cached.metadata.revision) {
-                let reason = status.conditions.first().map(|condition| condition.reason.as_str());
+            if let Some(stored) =
+                stored.filter(|it| it.metadata.revision == cached.metadata.revision)
+            {
+                let reason = status
+                    .conditions
+                    .first()
+                    .map(|condition| condition.reason.as_str());
                 tracing::info!(application = stored.name(), reason, "rollout changed");
                 app.save(Application { status, ..stored }).await?;
             }
@@ -70,9 +79,18 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
 
 /// Creates the application's only unit, unless the cache is outdated and it has one.
 async fn create_unit(app: &App, application: &Application) -> ApiResult<()> {
-    let (name, replicas, _lock) =
-        (application.name(), &application.spec.data_centers, app.write_lock.lock().await);
-    if app.resources.list::<UnitSpec>().await?.iter().any(|unit| unit.spec.application.as_str() == name) {
+    let (name, replicas, _lock) = (
+        application.name(),
+        &application.spec.data_centers,
+        app.write_lock.lock().await,
+    );
+    if app
+        .resources
+        .list::<UnitSpec>()
+        .await?
+        .iter()
+        .any(|unit| unit.spec.application.as_str() == name)
+    {
         return Ok(());
     }
     let spec = json!({"application": name, "home": replicas.first(), "replicas": replicas, "slots": ["0-16383"], "durability": "synchronous"});
@@ -81,19 +99,40 @@ async fn create_unit(app: &App, application: &Application) -> ApiResult<()> {
 
 /// The reporting hosts by data center, each with the application's instances.
 fn observe(app: &App, application: &Application) -> BTreeMap<DcId, Vec<HostState>> {
-    let (table, observed, mut hosts) = (app.routing_version(), app.observed(), BTreeMap::<_, Vec<_>>::new());
-    for (name, agent) in observed.agents.iter().filter(|(_, it)| app.age_ms(it.at) <= app.timing().fresh_ms) {
-        let gateway =
-            observed.gateways.get(name).filter(|it| app.age_ms(it.at) <= app.timing().gateway_alive_ms());
-        let instances = agent.report.instances.iter().filter_map(|(instance, report)| {
-            let number = instance.strip_prefix(application.name())?.strip_prefix('-')?.parse().ok()?;
-            Some((number, report.clone()))
-        });
-        hosts.entry(agent.report.dc.clone()).or_default().push(HostState {
-            name: name.clone(),
-            instances: instances.collect(),
-            has_current_routes: gateway.is_none_or(|it| it.report.table >= table),
-        });
+    let (table, observed, mut hosts) = (
+        app.routing_version(),
+        app.observed(),
+        BTreeMap::<_, Vec<_>>::new(),
+    );
+    for (name, agent) in observed
+        .agents
+        .iter()
+        .filter(|(_, it)| app.age_ms(it.at) <= app.timing().fresh_ms)
+    {
+        let gateway = observed
+            .gateways
+            .get(name)
+            .filter(|it| app.age_ms(it.at) <= app.timing().gateway_alive_ms());
+        let instances = agent
+            .report
+            .instances
+            .iter()
+            .filter_map(|(instance, report)| {
+                let number = instance
+                    .strip_prefix(application.name())?
+                    .strip_prefix('-')?
+                    .parse()
+                    .ok()?;
+                Some((number, report.clone()))
+            });
+        hosts
+            .entry(agent.report.dc.clone())
+            .or_default()
+            .push(HostState {
+                name: name.clone(),
+                instances: instances.collect(),
+                has_current_routes: gateway.is_none_or(|it| it.report.table >= table),
+            });
     }
     hosts
 }

@@ -11,7 +11,9 @@ use dujiang_apiserver::Extensions;
 
 /// Adds the service to an API server.
 pub fn register(extensions: &mut Extensions) {
-    extensions.admission.push(Box::new(admission::ApplicationAdmission));
+    extensions
+        .admission
+        .push(Box::new(admission::ApplicationAdmission));
     handlers::routes(&mut extensions.routes);
     extensions.controller("rollout controller", controller::run);
     extensions.controller("autoscaler", autoscaler::run);

@@ -27,9 +27,16 @@ pub(crate) struct HostState {
 }
 
 /// Whether the current spec has been ready in every data center.
-pub(crate) fn is_complete(Application { metadata, status, .. }: &Application) -> bool {
+pub(crate) fn is_complete(
+    Application {
+        metadata, status, ..
+    }: &Application,
+) -> bool {
     status.observed_generation == metadata.generation
-        && status.conditions.iter().any(|it| it.status == ConditionStatus::True)
+        && status
+            .conditions
+            .iter()
+            .any(|it| it.status == ConditionStatus::True)
 }
 
 /// The status after one step. A data center without a reporting host is passed over until it has one.
@@ -42,47 +49,105 @@ pub(crate) fn advance(
         return suspended(application, now);
     }
 
-    let (spec, generation, mut status) =
-        (&application.spec, application.metadata.generation, application.status.clone());
+    let (spec, generation, mut status) = (
+        &application.spec,
+        application.metadata.generation,
+        application.status.clone(),
+    );
     let template = spec.template();
-    let revision =
-        status.revisions.iter().find(|it| it.template == template).map_or(generation, |it| it.number);
+    let revision = status
+        .revisions
+        .iter()
+        .find(|it| it.template == template)
+        .map_or(generation, |it| it.number);
     if status.template(revision).is_none() {
-        status.revisions.push(InstanceRevision { number: revision, template });
+        status.revisions.push(InstanceRevision {
+            number: revision,
+            template,
+        });
     }
-    status.data_centers.retain(|dc, _| spec.data_centers.contains(dc));
+    status
+        .data_centers
+        .retain(|dc, _| spec.data_centers.contains(dc));
     for dc in &spec.data_centers {
-        let initial = DataCenterInstances { serving: InstanceSet { revision, first: 0 }, idle: None };
+        let initial = DataCenterInstances {
+            serving: InstanceSet { revision, first: 0 },
+            idle: None,
+        };
         status.data_centers.entry(dc.clone()).or_insert(initial);
     }
-    let previous = status.conditions.pop().filter(|_| status.observed_generation == generation);
-    let candidate =
-        status.canary.as_ref().map(|canary| canary.revision).filter(|candidate| *candidate != revision);
-    let rollout =
-        Rollout { application, revision: candidate.unwrap_or(revision), previous: previous.as_ref(), now };
-    let mut reporting =
-        status.data_centers.iter_mut().filter_map(|(dc, state)| Some((dc, state, hosts.get(dc)?)));
+    let previous = status
+        .conditions
+        .pop()
+        .filter(|_| status.observed_generation == generation);
+    let candidate = status
+        .canary
+        .as_ref()
+        .map(|canary| canary.revision)
+        .filter(|candidate| *candidate != revision);
+    let rollout = Rollout {
+        application,
+        revision: candidate.unwrap_or(revision),
+        previous: previous.as_ref(),
+        now,
+    };
+    let mut reporting = status
+        .data_centers
+        .iter_mut()
+        .filter_map(|(dc, state)| Some((dc, state, hosts.get(dc)?)));
     let progress = if let Some(canary) = status.canary.as_mut().filter(|_| candidate.is_some()) {
-        let pending: Vec<_> =
-            reporting.filter_map(|(dc, state, hosts)| rollout.start_canary(dc, state, hosts)).collect();
+        let pending: Vec<_> = reporting
+            .filter_map(|(dc, state, hosts)| rollout.start_canary(dc, state, hosts))
+            .collect();
         canary.is_ready = pending.is_empty() && !hosts.is_empty();
-        let pending = pending.into_iter().min_by_key(|(state, _)| *state != ConditionStatus::False);
+        let pending = pending
+            .into_iter()
+            .min_by_key(|(state, _)| *state != ConditionStatus::False);
         pending.or_else(|| {
-            Some((ConditionStatus::Unknown, format!("revision {} runs as a canary", canary.revision)))
+            Some((
+                ConditionStatus::Unknown,
+                format!("revision {} runs as a canary", canary.revision),
+            ))
         })
     } else {
         reporting.find_map(|(dc, state, hosts)| rollout.step(dc, state, hosts))
     };
     let absent = spec.data_centers.iter().find(|dc| !hosts.contains_key(*dc));
     let (state, reason) = progress
-        .or_else(|| absent.map(|dc| (ConditionStatus::Unknown, format!("no host in {dc} is reporting"))))
-        .unwrap_or_else(|| (ConditionStatus::True, format!("revision {revision} runs in all data centers")));
-    let since = previous.filter(|it| it.reason == reason).map_or(now, |it| it.since);
-    status.conditions = vec![Condition { kind: UPDATED.to_owned(), status: state, reason, since }];
+        .or_else(|| {
+            absent.map(|dc| {
+                (
+                    ConditionStatus::Unknown,
+                    format!("no host in {dc} is reporting"),
+                )
+            })
+        })
+        .unwrap_or_else(|| {
+            (
+                ConditionStatus::True,
+                format!("revision {revision} runs in all data centers"),
+            )
+        });
+    let since = previous
+        .filter(|it| it.reason == reason)
+        .map_or(now, |it| it.since);
+    status.conditions = vec![Condition {
+        kind: UPDATED.to_owned(),
+        status: state,
+        reason,
+        since,
+    }];
     status.observed_generation = generation;
-    let sets = || status.data_centers.values().flat_map(|it| it.idle.into_iter().chain([it.serving]));
+    let sets = || {
+        status
+            .data_centers
+            .values()
+            .flat_map(|it| it.idle.into_iter().chain([it.serving]))
+    };
     status.revisions.retain(|it| {
-        it.number == revision || Some(it.number) == candidate || sets().any(|set| set.revision == it.number)
+        it.number == revision
+            || Some(it.number) == candidate
+            || sets().any(|set| set.revision == it.number)
     });
     status
 }
@@ -90,7 +155,11 @@ pub(crate) fn advance(
 /// The status of a suspended application. It has no revisions, so that only the next spec runs when it resumes.
 fn suspended(application: &Application, now: Timestamp) -> ApplicationStatus {
     let reason = "the application is suspended; deploy it, or promote a release".to_owned();
-    let previous = application.status.conditions.iter().find(|condition| condition.reason == reason);
+    let previous = application
+        .status
+        .conditions
+        .iter()
+        .find(|condition| condition.reason == reason);
     let since = previous.map_or(now, |condition| condition.since);
 
     ApplicationStatus {
@@ -107,17 +176,40 @@ fn suspended(application: &Application, now: Timestamp) -> ApplicationStatus {
 
 /// Replaces each host's Pods of a revision by the ready ones that it reports. If it reports none, the last ones are kept:
 /// its agent may have restarted or lost the cluster, and gateways probe them anyway.
-pub(crate) fn update_endpoints(status: &mut ApplicationStatus, hosts: &BTreeMap<DcId, Vec<HostState>>) {
-    let runs_pods = |revision| status.template(revision).is_some_and(|template| template.image.is_some());
-    let reports =
-        hosts.values().flatten().flat_map(|host| host.instances.values().map(move |report| (host, report)));
+pub(crate) fn update_endpoints(
+    status: &mut ApplicationStatus,
+    hosts: &BTreeMap<DcId, Vec<HostState>>,
+) {
+    let runs_pods = |revision| {
+        status
+            .template(revision)
+            .is_some_and(|template| template.image.is_some())
+    };
+    let reports = hosts
+        .values()
+        .flatten()
+        .flat_map(|host| host.instances.values().map(move |report| (host, report)));
     let ready = reports.filter(|(_, report)| report.ready);
     let mut endpoints: Vec<_> = ready
-        .map(|(host, it)| Endpoint { host: host.name.clone(), revision: it.revision, address: it.address })
+        .map(|(host, it)| Endpoint {
+            host: host.name.clone(),
+            revision: it.revision,
+            address: it.address,
+        })
         .collect();
-    let is_replaced =
-        |old: &Endpoint| endpoints.iter().any(|new| (&new.host, new.revision) == (&old.host, old.revision));
-    endpoints.extend(status.endpoints.iter().filter(|old| !is_replaced(old)).cloned().collect::<Vec<_>>());
+    let is_replaced = |old: &Endpoint| {
+        endpoints
+            .iter()
+            .any(|new| (&new.host, new.revision) == (&old.host, old.revision))
+    };
+    endpoints.extend(
+        status
+            .endpoints
+            .iter()
+            .filter(|old| !is_replaced(old))
+            .cloned()
+            .collect::<Vec<_>>(),
+    );
     endpoints.retain(|endpoint| runs_pods(endpoint.revision));
     endpoints.sort();
     status.endpoints = endpoints;
@@ -140,18 +232,26 @@ impl Rollout<'_> {
     ) -> Option<(ConditionStatus, String)> {
         let revision = self.revision;
         match state.idle {
-            None if state.serving.revision == revision => return self.not_ready(dc, state.serving, hosts),
+            None if state.serving.revision == revision => {
+                return self.not_ready(dc, state.serving, hosts);
+            }
             None => state.idle = Some(state.serving.successor(revision)),
             Some(new) if new.revision == revision => {
                 if let Some(waiting) = self.not_ready(dc, new, hosts) {
                     return Some(waiting);
                 }
-                *state = DataCenterInstances { serving: new, idle: Some(state.serving) };
+                *state = DataCenterInstances {
+                    serving: new,
+                    idle: Some(state.serving),
+                };
             }
             Some(_) if hosts.iter().all(|host| host.has_current_routes) => state.idle = None,
             Some(_) => {}
         }
-        Some((ConditionStatus::Unknown, format!("replacing the instances in {dc}")))
+        Some((
+            ConditionStatus::Unknown,
+            format!("replacing the instances in {dc}"),
+        ))
     }
 
     /// Like [`Self::step`], but it leaves the serving set alone.
@@ -162,7 +262,9 @@ impl Rollout<'_> {
         hosts: &[HostState],
     ) -> Option<(ConditionStatus, String)> {
         match state.idle {
-            _ if state.serving.revision == self.revision => self.not_ready(dc, state.serving, hosts),
+            _ if state.serving.revision == self.revision => {
+                self.not_ready(dc, state.serving, hosts)
+            }
             Some(set) if set.revision == self.revision => self.not_ready(dc, set, hosts),
             _ => self.step(dc, state, hosts),
         }
@@ -177,8 +279,14 @@ impl Rollout<'_> {
     ) -> Option<(ConditionStatus, String)> {
         let numbers = set.numbers(self.application.spec.instances);
         let instances = hosts.iter().flat_map(|host| {
-            let report = |number| host.instances.get(&number).filter(|it| it.revision == set.revision);
-            numbers.clone().map(move |number| (host, number, report(number)))
+            let report = |number| {
+                host.instances
+                    .get(&number)
+                    .filter(|it| it.revision == set.revision)
+            };
+            numbers
+                .clone()
+                .map(move |number| (host, number, report(number)))
         });
         let waiting = instances.filter(|(.., report)| report.is_none_or(|it| !it.ready));
         let (host, number, report) =
@@ -198,18 +306,37 @@ impl Rollout<'_> {
         if let Some(previous) = self.previous.filter(|it| it.reason.starts_with(&failed)) {
             return Some((ConditionStatus::False, previous.reason.clone()));
         }
-        let is_late =
-            self.previous.is_some_and(|it| it.reason == starting && it.since + READINESS_TIMEOUT < self.now);
-        let late = || format!("is not ready: {}", report.map_or("it has not started", |it| &it.note));
-        let log = report.and_then(|it| it.log_tail.as_ref()).filter(|log| !log.is_empty());
-        let log = log.map(|log| format!("; last log lines:\n{log}")).unwrap_or_default();
-        Some(match report.and_then(|it| it.failure.clone()).or_else(|| is_late.then(late)) {
-            Some(cause) => (
-                ConditionStatus::False,
-                format!("{failed} {}-{number} on {} {cause}{log}", self.application.name(), host.name),
-            ),
-            None => (ConditionStatus::Unknown, starting),
-        })
+        let is_late = self
+            .previous
+            .is_some_and(|it| it.reason == starting && it.since + READINESS_TIMEOUT < self.now);
+        let late = || {
+            format!(
+                "is not ready: {}",
+                report.map_or("it has not started", |it| &it.note)
+            )
+        };
+        let log = report
+            .and_then(|it| it.log_tail.as_ref())
+            .filter(|log| !log.is_empty());
+        let log = log
+            .map(|log| format!("; last log lines:\n{log}"))
+            .unwrap_or_default();
+        Some(
+            match report
+                .and_then(|it| it.failure.clone())
+                .or_else(|| is_late.then(late))
+            {
+                Some(cause) => (
+                    ConditionStatus::False,
+                    format!(
+                        "{failed} {}-{number} on {} {cause}{log}",
+                        self.application.name(),
+                        host.name
+                    ),
+                ),
+                None => (ConditionStatus::Unknown, starting),
+            },
+        )
     }
 }
 
@@ -255,10 +382,22 @@ mod tests {
         }
 
         fn start_canary(&mut self, command: &str) {
-            let Application { metadata, spec, status, .. } = &mut self.application;
+            let Application {
+                metadata,
+                spec,
+                status,
+                ..
+            } = &mut self.application;
             metadata.generation += 1;
-            let template = ApplicationSpec { command: command.to_owned(), ..spec.clone() }.template();
-            status.revisions.push(InstanceRevision { number: metadata.generation, template });
+            let template = ApplicationSpec {
+                command: command.to_owned(),
+                ..spec.clone()
+            }
+            .template();
+            status.revisions.push(InstanceRevision {
+                number: metadata.generation,
+                template,
+            });
             status.canary = Some(Canary {
                 revision: metadata.generation,
                 is_ready: false,
@@ -272,28 +411,40 @@ mod tests {
         }
 
         fn command(&self, set: InstanceSet) -> &str {
-            &self.application.status.template(set.revision).unwrap().command
+            &self
+                .application
+                .status
+                .template(set.revision)
+                .unwrap()
+                .command
         }
 
         fn host(&self, dc: &DcId, state: DataCenterInstances) -> HostState {
-            let instances = state.idle.into_iter().chain([state.serving]).flat_map(|set| {
-                let report = InstanceReport {
-                    address: "127.0.0.1:1".parse().unwrap(),
-                    ready: self.command(set).starts_with('v'),
-                    pid: None,
-                    starts: 1,
-                    note: "probe failed".to_owned(),
-                    revision: set.revision,
-                    log_tail: None,
-                    waiting: false,
-                    failure: (self.command(set) == "crash").then(|| format!("exited at {}", self.now)),
-                };
-                let report = match self.waits_for {
-                    Some(dependency) => InstanceReport::waiting_for(dependency, report.address, set.revision),
-                    None => report,
-                };
-                set.numbers(2).map(move |number| (number, report.clone()))
-            });
+            let instances = state
+                .idle
+                .into_iter()
+                .chain([state.serving])
+                .flat_map(|set| {
+                    let report = InstanceReport {
+                        address: "127.0.0.1:1".parse().unwrap(),
+                        ready: self.command(set).starts_with('v'),
+                        pid: None,
+                        starts: 1,
+                        note: "probe failed".to_owned(),
+                        revision: set.revision,
+                        log_tail: None,
+                        waiting: false,
+                        failure: (self.command(set) == "crash")
+                            .then(|| format!("exited at {}", self.now)),
+                    };
+                    let report = match self.waits_for {
+                        Some(dependency) => {
+                            InstanceReport::waiting_for(dependency, report.address, set.revision)
+                        }
+                        None => report,
+                    };
+                    set.numbers(2).map(move |number| (number, report.clone()))
+                });
             HostState {
                 name: dc.into(),
                 instances: instances.collect(),
@@ -310,7 +461,9 @@ mod tests {
                     .data_centers
                     .iter()
                     .filter(|(dc, _)| Some(dc.as_str()) != self.down);
-                let hosts = states.map(|(dc, state)| (dc.clone(), vec![self.host(dc, *state)])).collect();
+                let hosts = states
+                    .map(|(dc, state)| (dc.clone(), vec![self.host(dc, *state)]))
+                    .collect();
                 self.now += SignedDuration::from_secs(1);
                 self.application.status = advance(&self.application, &hosts, self.now);
                 let states = || self.application.status.data_centers.values();
@@ -319,11 +472,18 @@ mod tests {
                     "a broken revision serves"
                 );
                 let changing = states().filter(|state| state.idle.is_some()).count();
-                assert!(changing <= 1 || self.had_canary, "two data centers change at once");
+                assert!(
+                    changing <= 1 || self.had_canary,
+                    "two data centers change at once"
+                );
             }
             let status = &self.application.status;
             (
-                status.data_centers.values().map(|state| self.command(state.serving)).collect(),
+                status
+                    .data_centers
+                    .values()
+                    .map(|state| self.command(state.serving))
+                    .collect(),
                 &status.conditions[0],
             )
         }
@@ -332,29 +492,43 @@ mod tests {
     #[test]
     fn old_revision_serves_until_a_working_one_is_deployed() {
         let mut platform = Platform::new();
-        for (command, cause) in
-            [("crash", "exited at 1970-01-01T00:00:01Z"), ("hang", "is not ready: probe failed")]
-        {
+        for (command, cause) in [
+            ("crash", "exited at 1970-01-01T00:00:01Z"),
+            ("hang", "is not ready: probe failed"),
+        ] {
             platform.deploy(command);
             let (serving, condition) = platform.run();
-            assert_eq!((serving, condition.status), (vec!["v1", "v1"], ConditionStatus::False));
+            assert_eq!(
+                (serving, condition.status),
+                (vec!["v1", "v1"], ConditionStatus::False)
+            );
             assert!(
-                condition.reason.ends_with(&format!("fails in a: shop-32 on a {cause}")),
+                condition
+                    .reason
+                    .ends_with(&format!("fails in a: shop-32 on a {cause}")),
                 "{}",
                 condition.reason
             );
         }
         platform.deploy("v2");
         assert_eq!(platform.run().0, ["v2", "v2"]);
-        assert!(is_complete(&platform.application) && platform.application.status.revisions.len() == 1);
+        assert!(
+            is_complete(&platform.application) && platform.application.status.revisions.len() == 1
+        );
     }
 
     #[test]
     fn waiting_for_a_binding_is_shown_and_is_no_failure() {
-        let mut platform = Platform { waits_for: Some(Dependency::Database), ..Platform::new() };
+        let mut platform = Platform {
+            waits_for: Some(Dependency::Database),
+            ..Platform::new()
+        };
         let (_, condition) = platform.run();
         assert_eq!(condition.status, ConditionStatus::Unknown);
-        assert_eq!(condition.reason, "revision 1 is waiting for its database in a");
+        assert_eq!(
+            condition.reason,
+            "revision 1 is waiting for its database in a"
+        );
 
         platform.waits_for = None;
         assert_eq!(platform.run().1.status, ConditionStatus::True);
@@ -362,7 +536,10 @@ mod tests {
 
     #[test]
     fn old_instances_wait_for_gateways_and_can_serve_again() {
-        let mut platform = Platform { has_current_routes: false, ..Platform::new() };
+        let mut platform = Platform {
+            has_current_routes: false,
+            ..Platform::new()
+        };
         platform.deploy("v2");
         assert_eq!(platform.run().0, ["v2", "v1"]);
         platform.deploy("v1");
@@ -380,12 +557,23 @@ mod tests {
         platform.start_canary("v2");
         assert_eq!(platform.run().0, ["v1", "v1"]);
         assert!(platform.canary_is_ready() && !is_complete(&platform.application));
-        let canaries: Vec<_> =
-            platform.application.status.data_centers.values().map(|it| it.idle.unwrap()).collect();
+        let canaries: Vec<_> = platform
+            .application
+            .status
+            .data_centers
+            .values()
+            .map(|it| it.idle.unwrap())
+            .collect();
         platform.deploy("v2");
         assert_eq!(platform.run().0, ["v2", "v2"]);
         assert!(
-            platform.application.status.data_centers.values().map(|it| it.serving).eq(canaries),
+            platform
+                .application
+                .status
+                .data_centers
+                .values()
+                .map(|it| it.serving)
+                .eq(canaries),
             "no instance restarts"
         );
     }
@@ -400,7 +588,10 @@ mod tests {
         platform.start_canary("v3");
         platform.run();
         assert!(platform.application.status.data_centers == before && !platform.canary_is_ready());
-        (platform.application.status.canary, platform.has_current_routes) = (None, true);
+        (
+            platform.application.status.canary,
+            platform.has_current_routes,
+        ) = (None, true);
         assert_eq!(platform.run().0, ["v1", "v1"]);
         assert_eq!(platform.application.status.revisions.len(), 1);
     }
@@ -410,10 +601,14 @@ mod tests {
         let mut platform = Platform::new();
         platform.application.status.revisions[0].template.image = Some("shop".to_owned());
         let (dc, mut status) = ("a".parse().unwrap(), platform.application.status.clone());
-        let mut hosts =
-            BTreeMap::from([(DcId::clone(&dc), vec![platform.host(&dc, status.instances_in(&dc))])]);
+        let mut hosts = BTreeMap::from([(
+            DcId::clone(&dc),
+            vec![platform.host(&dc, status.instances_in(&dc))],
+        )]);
         for (reported, kept) in [(2, 2), (0, 2)] {
-            hosts.get_mut(&dc).unwrap()[0].instances.retain(|number, _| *number < reported);
+            hosts.get_mut(&dc).unwrap()[0]
+                .instances
+                .retain(|number, _| *number < reported);
             update_endpoints(&mut status, &hosts);
             assert_eq!(status.endpoints.len(), kept);
         }
@@ -421,7 +616,10 @@ mod tests {
 
     #[test]
     fn unreachable_data_center_is_updated_when_it_returns() {
-        let mut platform = Platform { down: Some("a"), ..Platform::new() };
+        let mut platform = Platform {
+            down: Some("a"),
+            ..Platform::new()
+        };
         platform.deploy("v2");
         assert_eq!(platform.run().0, ["v1", "v2"]);
         assert!(!is_complete(&platform.application));

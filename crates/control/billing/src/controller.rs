@@ -44,9 +44,16 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
         if stored == 0 && inventory.tenants.is_empty() {
             continue;
         }
-        let time = ScanTime { previous, now: clock.now(app.now_ms() - started_ms), wall: Timestamp::now() };
-        let transitions =
-            if std::mem::take(&mut has_changed) { metering.scan(&inventory, time) } else { Vec::new() };
+        let time = ScanTime {
+            previous,
+            now: clock.now(app.now_ms() - started_ms),
+            wall: Timestamp::now(),
+        };
+        let transitions = if std::mem::take(&mut has_changed) {
+            metering.scan(&inventory, time)
+        } else {
+            Vec::new()
+        };
         if !transitions.is_empty() || time.now - stored >= CHECKPOINT_S {
             store(&app, &transitions, time.now).await?;
             stored = time.now;
@@ -60,7 +67,12 @@ async fn store(app: &App, transitions: &[Transition], now: i64) -> ApiResult<()>
     let mut start = 0;
     loop {
         let mut txn = Txn::new().put(CLOCK_KEY, codec::encode(&now)?);
-        for (key, interval) in transitions.iter().skip(start).take(BATCH).flat_map(Transition::writes) {
+        for (key, interval) in transitions
+            .iter()
+            .skip(start)
+            .take(BATCH)
+            .flat_map(Transition::writes)
+        {
             txn = match interval {
                 Some(interval) => txn.put(key, codec::encode(interval)?),
                 None => txn.delete(key),

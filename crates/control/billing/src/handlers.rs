@@ -52,12 +52,17 @@ struct Selection {
 
 impl UsageQuery {
     async fn select(&self, app: &App, visibility: &Visibility) -> ApiResult<Selection> {
-        let now = usage::stored_time(app).await?.max(Timestamp::now().as_second());
+        let now = usage::stored_time(app)
+            .await?
+            .max(Timestamp::now().as_second());
         let month = self.month.as_deref().map_or(Ok(Month::of(now)), str::parse);
         let month = month.map_err(|error| ApiError::invalid(format!("month: {error}")))?;
         let scopes = match (&self.scope, visibility) {
             (Some(scope), _) if !visibility.includes(scope) => {
-                return Err(ApiError::new(Code::Forbidden, format!("{scope} is outside your scopes")));
+                return Err(ApiError::new(
+                    Code::Forbidden,
+                    format!("{scope} is outside your scopes"),
+                ));
             }
             (Some(scope), _) => {
                 check_name(scope).map_err(|error| ApiError::invalid(format!("scope: {error}")))?;
@@ -65,18 +70,33 @@ impl UsageQuery {
             }
             (None, Visibility::Scopes(scopes)) => scopes.clone(),
             (None, Visibility::All) => {
-                return Ok(Selection { month, now, intervals: usage::intervals(app, None).await? });
+                return Ok(Selection {
+                    month,
+                    now,
+                    intervals: usage::intervals(app, None).await?,
+                });
             }
         };
-        let (mut intervals, tenants) =
-            (Vec::new(), scopes.iter().map(|scope| tenancy::tenant(scope)).collect::<BTreeSet<_>>());
+        let (mut intervals, tenants) = (
+            Vec::new(),
+            scopes
+                .iter()
+                .map(|scope| tenancy::tenant(scope))
+                .collect::<BTreeSet<_>>(),
+        );
         for tenant in tenants {
             intervals.extend(usage::intervals(app, Some(tenant)).await?);
         }
         intervals.retain(|it| {
-            scopes.iter().any(|scope| *scope == it.payer || tenancy::is_within(&it.scope, scope))
+            scopes
+                .iter()
+                .any(|scope| *scope == it.payer || tenancy::is_within(&it.scope, scope))
         });
-        Ok(Selection { month, now, intervals })
+        Ok(Selection {
+            month,
+            now,
+            intervals,
+        })
     }
 }
 
@@ -87,11 +107,25 @@ async fn costs(
     Extension(visibility): Extension<Visibility>,
     Query(query): Query<UsageQuery>,
 ) -> ApiResult<Json<CostReport>> {
-    let (Selection { month, now, intervals }, tariff) =
-        (query.select(&app, &visibility).await?, usage::tariff(&app).await?);
+    let (
+        Selection {
+            month,
+            now,
+            intervals,
+        },
+        tariff,
+    ) = (
+        query.select(&app, &visibility).await?,
+        usage::tariff(&app).await?,
+    );
     let month = month.seconds();
-    usage::compute(move || Json(tariff.report(&intervals, &(month.start..now.clamp(month.start, month.end)))))
-        .await
+    usage::compute(move || {
+        Json(tariff.report(
+            &intervals,
+            &(month.start..now.clamp(month.start, month.end)),
+        ))
+    })
+    .await
 }
 
 /// Exports the charges of a month as CSV in FOCUS 1.2. It is empty if there are none.
@@ -102,10 +136,21 @@ async fn export(
     Extension(visibility): Extension<Visibility>,
     Query(query): Query<UsageQuery>,
 ) -> ApiResult<impl IntoResponse> {
-    let (Selection { month, now, mut intervals }, tariff) =
-        (query.select(&app, &visibility).await?, usage::tariff(&app).await?);
-    let (tenants, mut invoices) =
-        (app.resources.list::<TenantSpec>().await?, app.resources.list::<InvoiceSpec>().await?);
+    let (
+        Selection {
+            month,
+            now,
+            mut intervals,
+        },
+        tariff,
+    ) = (
+        query.select(&app, &visibility).await?,
+        usage::tariff(&app).await?,
+    );
+    let (tenants, mut invoices) = (
+        app.resources.list::<TenantSpec>().await?,
+        app.resources.list::<InvoiceSpec>().await?,
+    );
     invoices.retain(|invoice| {
         let tenant = tenancy::tenant(invoice.name());
         invoice.spec.month == month.to_string()
@@ -115,28 +160,43 @@ async fn export(
     let provider = app.trust.ca.platform().to_string();
     let write = move || {
         intervals.sort_by(|a, b| a.payer.cmp(&b.payer));
-        let invoiced = invoices.iter().map(|invoice| tenancy::tenant(invoice.name()));
-        let payers: BTreeSet<&str> =
-            intervals.iter().map(|interval| interval.payer.as_str()).chain(invoiced).collect();
+        let invoiced = invoices
+            .iter()
+            .map(|invoice| tenancy::tenant(invoice.name()));
+        let payers: BTreeSet<&str> = intervals
+            .iter()
+            .map(|interval| interval.payer.as_str())
+            .chain(invoiced)
+            .collect();
         let (mut csv, mut result) = (csv::Writer::from_writer(Vec::new()), Ok(()));
         for tenant in payers.into_iter().filter(|payer| *payer != UNALLOCATED) {
             let range = intervals.partition_point(|it| *it.payer < *tenant)
                 ..intervals.partition_point(|it| *it.payer <= *tenant);
-            let display = tenants.iter().find(|it| it.name() == tenant).map_or("", |it| &it.spec.display);
-            let invoice = invoices.iter().find(|invoice| tenancy::tenant(invoice.name()) == tenant);
-            Export { provider: &provider, tenant, display, month, invoice }.rows(
-                &tariff,
-                &intervals[range],
-                now,
-                |row| {
-                    result = std::mem::replace(&mut result, Ok(())).and(csv.serialize(row));
-                },
-            );
+            let display = tenants
+                .iter()
+                .find(|it| it.name() == tenant)
+                .map_or("", |it| &it.spec.display);
+            let invoice = invoices
+                .iter()
+                .find(|invoice| tenancy::tenant(invoice.name()) == tenant);
+            Export {
+                provider: &provider,
+                tenant,
+                display,
+                month,
+                invoice,
+            }
+            .rows(&tariff, &intervals[range], now, |row| {
+                result = std::mem::replace(&mut result, Ok(())).and(csv.serialize(row));
+            });
         }
         result.map_err(ApiError::internal)?;
         csv.into_inner().map_err(ApiError::internal)
     };
-    Ok(([(header::CONTENT_TYPE, "text/csv; charset=utf-8")], usage::compute(write).await??))
+    Ok((
+        [(header::CONTENT_TYPE, "text/csv; charset=utf-8")],
+        usage::compute(write).await??,
+    ))
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -152,13 +212,21 @@ struct EstimateQuery {
 
 /// Estimates the cost of a machine, of storage, or of both, at the prices in effect.
 #[utoipa::path(get, path = "/v1/billing/estimate", tag = "billing", params(EstimateQuery), responses((status = 200, body = Estimate)))]
-async fn estimate(State(app): State<App>, Query(query): Query<EstimateQuery>) -> ApiResult<Json<Estimate>> {
+async fn estimate(
+    State(app): State<App>,
+    Query(query): Query<EstimateQuery>,
+) -> ApiResult<Json<Estimate>> {
     let mut allocation = Allocation::storage(query.storage_gib.into());
     if let Some(flavor) = &query.flavor {
         allocation = allocation + app.require::<FlavorSpec>(flavor).await?.spec.allocation();
     }
-    let estimate = usage::tariff(&app).await?.estimate(allocation, Timestamp::now());
-    estimate
-        .map(Json)
-        .ok_or_else(|| ApiError::new(Code::NotFound, "no price list is in effect; create a PriceList"))
+    let estimate = usage::tariff(&app)
+        .await?
+        .estimate(allocation, Timestamp::now());
+    estimate.map(Json).ok_or_else(|| {
+        ApiError::new(
+            Code::NotFound,
+            "no price list is in effect; create a PriceList",
+        )
+    })
 }

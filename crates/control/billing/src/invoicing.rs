@@ -43,7 +43,14 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
 async fn close_months(app: &App, now: i64) -> ApiResult<()> {
     let mut month = match codec::read(&**app.store(), PROGRESS_KEY).await? {
         Some(progress) => Month::of(progress.value),
-        None => Month::of(usage::intervals(app, None).await?.iter().map(|it| it.start).min().unwrap_or(now)),
+        None => Month::of(
+            usage::intervals(app, None)
+                .await?
+                .iter()
+                .map(|it| it.start)
+                .min()
+                .unwrap_or(now),
+        ),
     };
     while month.seconds().end <= now {
         let mut by_payer: BTreeMap<String, Vec<Interval>> = app
@@ -54,10 +61,16 @@ async fn close_months(app: &App, now: i64) -> ApiResult<()> {
             .map(|tenant| (tenant.metadata.name, Vec::new()))
             .collect();
         for interval in usage::intervals(app, None).await? {
-            if interval.end.is_some_and(|end| end < month.seconds().start - RETENTION_S) {
+            if interval
+                .end
+                .is_some_and(|end| end < month.seconds().start - RETENTION_S)
+            {
                 app.commit(Txn::new().delete(interval.key())).await?;
             } else if interval.payer != UNALLOCATED {
-                by_payer.entry(interval.payer.clone()).or_default().push(interval);
+                by_payer
+                    .entry(interval.payer.clone())
+                    .or_default()
+                    .push(interval);
             }
         }
         // One tenant's error must not withhold the invoices of the others.
@@ -66,7 +79,8 @@ async fn close_months(app: &App, now: i64) -> ApiResult<()> {
             result = issue(app, &tenant, intervals, month).await.and(result);
         }
         result?;
-        app.commit(Txn::new().put(PROGRESS_KEY, codec::encode(&month.seconds().end)?)).await?;
+        app.commit(Txn::new().put(PROGRESS_KEY, codec::encode(&month.seconds().end)?))
+            .await?;
         month = Month::of(month.seconds().end);
     }
     Ok(())
@@ -81,7 +95,10 @@ async fn issue(app: &App, tenant: &str, intervals: Vec<Interval>, month: Month) 
     let mut adjustments = app.resources.list::<AdjustmentSpec>().await?;
     adjustments.retain(|it| tenancy::tenant(it.name()) == tenant && it.status.billed_in.is_none());
     adjustments.truncate(ADJUSTMENTS_MAX);
-    let lines = adjustments.iter().map(|it| (it.name().to_owned(), it.spec.clone())).collect();
+    let lines = adjustments
+        .iter()
+        .map(|it| (it.name().to_owned(), it.spec.clone()))
+        .collect();
     let tariff = usage::tariff(app).await?;
     let Some(spec) = usage::compute(move || tariff.invoice(&intervals, month, lines)).await? else {
         return Ok(());
@@ -89,7 +106,10 @@ async fn issue(app: &App, tenant: &str, intervals: Vec<Interval>, month: Month) 
     let (mut invoice, mut txn) = (Resource::new(name, spec, Empty {}), Txn::new());
     (invoice.metadata.uid, invoice.metadata.created_at) =
         (Uuid::new_v4().to_string(), Some(Timestamp::now()));
-    invoice.metadata.labels.insert("tenant".to_owned(), tenant.to_owned());
+    invoice
+        .metadata
+        .labels
+        .insert("tenant".to_owned(), tenant.to_owned());
     txn.save(&invoice)?;
     for mut adjustment in adjustments {
         adjustment.status.billed_in = Some(invoice.name().to_owned());
@@ -101,19 +121,31 @@ async fn issue(app: &App, tenant: &str, intervals: Vec<Interval>, month: Month) 
 }
 
 async fn publish_metrics(app: &App, now: i64) -> ApiResult<()> {
-    let (tariff, intervals) = (usage::tariff(app).await?, usage::intervals(app, None).await?);
+    let (tariff, intervals) = (
+        usage::tariff(app).await?,
+        usage::intervals(app, None).await?,
+    );
     let report =
-        usage::compute(move || tariff.report(&intervals, &(Month::of(now).seconds().start..now))).await?;
-    let sample = |tenant: &str, amount: Decimal| (vec![("name", tenant.to_owned())], amount.to_f64());
-    let costs = report.tenants.iter().map(|(tenant, cost)| sample(tenant, *cost)).collect();
+        usage::compute(move || tariff.report(&intervals, &(Month::of(now).seconds().start..now)))
+            .await?;
+    let sample =
+        |tenant: &str, amount: Decimal| (vec![("name", tenant.to_owned())], amount.to_f64());
+    let costs = report
+        .tenants
+        .iter()
+        .map(|(tenant, cost)| sample(tenant, *cost))
+        .collect();
     let tenants = app.resources.list::<TenantSpec>().await?;
-    let budgets =
-        tenants.iter().filter_map(|tenant| Some(sample(tenant.name(), tenant.spec.budget?.into()))).collect();
+    let budgets = tenants
+        .iter()
+        .filter_map(|tenant| Some(sample(tenant.name(), tenant.spec.budget?.into())))
+        .collect();
     app.metrics.set_gauge(
         "tenant_cost",
         "Month-to-date cost of the tenant, in the price list's currency",
         costs,
     );
-    app.metrics.set_gauge("tenant_budget", "Monthly budget of the tenant", budgets);
+    app.metrics
+        .set_gauge("tenant_budget", "Monthly budget of the tenant", budgets);
     Ok(())
 }

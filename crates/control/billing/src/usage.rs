@@ -13,23 +13,41 @@ pub(crate) const CLOCK_KEY: &str = "billing/clock";
 
 /// The stored billing time in seconds; 0 before the first scan.
 pub(crate) async fn stored_time(app: &App) -> ApiResult<i64> {
-    Ok(codec::read(&**app.store(), CLOCK_KEY).await?.unwrap_or_default().value)
+    Ok(codec::read(&**app.store(), CLOCK_KEY)
+        .await?
+        .unwrap_or_default()
+        .value)
 }
 
 /// The intervals of one payer, or of all. A corrupt one is an error, because skipping it would bill too little.
 pub(crate) async fn intervals(app: &App, payer: Option<&str>) -> ApiResult<Vec<Interval>> {
-    let prefix =
-        format!("{}{}", Interval::PREFIX, payer.map(|payer| format!("{payer}/")).unwrap_or_default());
+    let prefix = format!(
+        "{}{}",
+        Interval::PREFIX,
+        payer.map(|payer| format!("{payer}/")).unwrap_or_default()
+    );
     let listing = app.store().list(&prefix).await?;
-    let decode = move || listing.entries.iter().map(|entry| Ok(codec::decode(entry)?.value)).collect();
+    let decode = move || {
+        listing
+            .entries
+            .iter()
+            .map(|entry| Ok(codec::decode(entry)?.value))
+            .collect()
+    };
     compute(decode).await?
 }
 
 pub(crate) async fn tariff(app: &App) -> ApiResult<Tariff> {
-    Ok(Tariff::new(&Inventory::of(&app.documents(&[PriceListSpec::PLURAL], None).await?).price_lists))
+    Ok(Tariff::new(
+        &Inventory::of(&app.documents(&[PriceListSpec::PLURAL], None).await?).price_lists,
+    ))
 }
 
 /// Runs a long computation on another thread, so that it cannot delay lease renewals.
-pub(crate) async fn compute<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> ApiResult<T> {
-    tokio::task::spawn_blocking(work).await.map_err(ApiError::internal)
+pub(crate) async fn compute<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> ApiResult<T> {
+    tokio::task::spawn_blocking(work)
+        .await
+        .map_err(ApiError::internal)
 }

@@ -30,12 +30,18 @@ impl AdmissionStep for CloudAdmission {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
         let inventory = match request.kind.info.plural.as_str() {
             UnitSpec::PLURAL if request.old.is_none() => {
-                let scopes =
-                    [&tenancy::SCOPE_KINDS[..], &[ApplicationSpec::PLURAL, UnitSpec::PLURAL]].concat();
+                let scopes = [
+                    &tenancy::SCOPE_KINDS[..],
+                    &[ApplicationSpec::PLURAL, UnitSpec::PLURAL],
+                ]
+                .concat();
                 Inventory::of(&app.documents(&scopes, None).await?)
             }
             ApplicationSpec::PLURAL
-                if request.new.as_ref().is_some_and(|new| new.spec["environment"].is_string()) =>
+                if request
+                    .new
+                    .as_ref()
+                    .is_some_and(|new| new.spec["environment"].is_string()) =>
             {
                 inventory(app).await?
             }
@@ -52,12 +58,24 @@ impl AdmissionStep for CloudAdmission {
                     let from = new.spec["from"].as_str().unwrap_or_default();
                     let name = format!("{}-rule", tenancy::environment(from).unwrap_or(from));
                     let (action, scope) = (Action::ResourcesWrite, Scope::default());
-                    authz::authorize(app, request.caller, action, FlowRuleSpec::PLURAL, &name, &scope)
-                        .await?;
+                    authz::authorize(
+                        app,
+                        request.caller,
+                        action,
+                        FlowRuleSpec::PLURAL,
+                        &name,
+                        &scope,
+                    )
+                    .await?;
                 }
                 let mut new_uid = || Uuid::new_v4().to_string();
-                let admitted =
-                    admission::admit(&inventory, &new, old.as_ref(), Timestamp::now(), &mut new_uid);
+                let admitted = admission::admit(
+                    &inventory,
+                    &new,
+                    old.as_ref(),
+                    Timestamp::now(),
+                    &mut new_uid,
+                );
                 let admitted = admitted.map_err(ApiError)?;
                 for document in &admitted.created {
                     let key = app
@@ -65,7 +83,8 @@ impl AdmissionStep for CloudAdmission {
                         .find(&document.kind)
                         .map(|kind| kind.key(document.name()))
                         .unwrap_or_default();
-                    let txn = std::mem::take(&mut request.txn).check(&*key, document.metadata.revision);
+                    let txn =
+                        std::mem::take(&mut request.txn).check(&*key, document.metadata.revision);
                     request.txn = txn.put(key, resources::encode(document)?);
                 }
                 request.new = Some(admitted.document);
@@ -77,8 +96,8 @@ impl AdmissionStep for CloudAdmission {
             (None, None) => None,
         };
         // As for the platform's own resources, an administrator works alone until there is an approver.
-        let works_alone =
-            request.caller.is_administrator() && !approval_required(app, &request.caller.name).await?;
+        let works_alone = request.caller.is_administrator()
+            && !approval_required(app, &request.caller.name).await?;
         request.needs_approval = needs_approval.map(|needed| needed && !works_alone);
         Ok(())
     }

@@ -36,7 +36,11 @@ struct Entry {
 
 impl Entry {
     fn finish(&mut self, outcome: Outcome) {
-        self.failures = if outcome == Outcome::Failed { self.failures + 1 } else { 0 };
+        self.failures = if outcome == Outcome::Failed {
+            self.failures + 1
+        } else {
+            0
+        };
         let delay = match outcome {
             _ if self.is_stale => Duration::ZERO,
             Outcome::Settled => RESYNC_INTERVAL,
@@ -50,7 +54,11 @@ impl Entry {
 pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
     let (mut mirror, documents) = Mirror::open(&app, Inventory::KINDS).await?;
     let mut inventory = Arc::new(Inventory::of(&documents));
-    let (mut queue, mut tasks, mut keys) = (BTreeMap::<Key, Entry>::new(), JoinSet::new(), HashMap::new());
+    let (mut queue, mut tasks, mut keys) = (
+        BTreeMap::<Key, Entry>::new(),
+        JoinSet::new(),
+        HashMap::new(),
+    );
     let mut has_changed = true;
     loop {
         if std::mem::take(&mut has_changed) {
@@ -69,7 +77,9 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
             } else if *load < CONCURRENCY {
                 (*load, entry.is_running, entry.is_stale) = (*load + 1, true, false);
                 keys.insert(
-                    tasks.spawn(reconcile::run(app.clone(), inventory.clone(), key.clone())).id(),
+                    tasks
+                        .spawn(reconcile::run(app.clone(), inventory.clone(), key.clone()))
+                        .id(),
                     key.clone(),
                 );
             }
@@ -100,7 +110,14 @@ fn enqueue(queue: &mut BTreeMap<Key, Entry>, inventory: &Inventory) {
             Some(entry) if entry.inputs == inputs => entry,
             old => {
                 let is_running = old.is_some_and(|old| old.is_running);
-                Entry { pool, inputs, due, is_stale: true, is_running, failures: 0 }
+                Entry {
+                    pool,
+                    inputs,
+                    due,
+                    is_stale: true,
+                    is_running,
+                    failures: 0,
+                }
             }
         };
         queue.insert(key, entry);
@@ -113,21 +130,41 @@ fn publish_metrics(app: &App, inventory: &Inventory) {
     let (mut ready, mut capacity, mut allocated) = (Vec::new(), Vec::new(), Vec::new());
     for (name, pool) in &inventory.pools {
         let labels = vec![("name", name.clone()), ("zone", pool.spec.zone.clone())];
-        let is_ready =
-            pool.status.conditions.iter().any(|condition| condition.status == ConditionStatus::True);
+        let is_ready = pool
+            .status
+            .conditions
+            .iter()
+            .any(|condition| condition.status == ConditionStatus::True);
         ready.push((labels.clone(), f64::from(u8::from(is_ready))));
-        for (samples, amount) in
-            [(&mut capacity, pool.status.capacity), (&mut allocated, pool.status.allocated)]
-        {
-            for (resource, value) in
-                [("cpu", amount.cpu), ("memory_mib", amount.memory_mib), ("storage_gib", amount.storage_gib)]
-            {
-                samples
-                    .push(([labels.clone(), vec![("resource", resource.to_owned())]].concat(), value as f64));
+        for (samples, amount) in [
+            (&mut capacity, pool.status.capacity),
+            (&mut allocated, pool.status.allocated),
+        ] {
+            for (resource, value) in [
+                ("cpu", amount.cpu),
+                ("memory_mib", amount.memory_mib),
+                ("storage_gib", amount.storage_gib),
+            ] {
+                samples.push((
+                    [labels.clone(), vec![("resource", resource.to_owned())]].concat(),
+                    value as f64,
+                ));
             }
         }
     }
-    app.metrics.set_gauge("pool_ready", "1 if the pool's engine is reachable and usable", ready);
-    app.metrics.set_gauge("pool_capacity", "Capacity of the pool, by resource", capacity);
-    app.metrics.set_gauge("pool_allocated", "Requested part of the pool, by resource", allocated);
+    app.metrics.set_gauge(
+        "pool_ready",
+        "1 if the pool's engine is reachable and usable",
+        ready,
+    );
+    app.metrics.set_gauge(
+        "pool_capacity",
+        "Capacity of the pool, by resource",
+        capacity,
+    );
+    app.metrics.set_gauge(
+        "pool_allocated",
+        "Requested part of the pool, by resource",
+        allocated,
+    );
 }

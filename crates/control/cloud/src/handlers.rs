@@ -65,7 +65,10 @@ async fn exec(
 
 async fn run_command(incus: &Incus, name: &str, command: &[String]) -> incus::Result<ExecResponse> {
     let body = json!({"command": command, "record-output": true});
-    let id = incus.start(Method::POST, &format!("/instances/{name}/exec"), &body).await?.unwrap_or_default();
+    let id = incus
+        .start(Method::POST, &format!("/instances/{name}/exec"), &body)
+        .await?
+        .unwrap_or_default();
     let operation = loop {
         if let Some(operation) = incus.poll(&id).await? {
             break operation;
@@ -85,9 +88,15 @@ async fn run_command(incus: &Incus, name: &str, command: &[String]) -> incus::Re
 
 /// Reads the start of a recorded output and deletes it.
 async fn take_output(incus: &Incus, url: &Value) -> incus::Result<String> {
-    let Some(path) = text(url).strip_prefix("/1.0") else { return Ok(String::new()) };
-    let mut response =
-        incus.request(Method::GET, path).timeout(EXEC_TIMEOUT).send().await?.error_for_status()?;
+    let Some(path) = text(url).strip_prefix("/1.0") else {
+        return Ok(String::new());
+    };
+    let mut response = incus
+        .request(Method::GET, path)
+        .timeout(EXEC_TIMEOUT)
+        .send()
+        .await?
+        .error_for_status()?;
     let mut bytes = Vec::new();
     while bytes.len() < OUTPUT_BYTES_MAX
         && let Some(chunk) = response.chunk().await?
@@ -122,12 +131,25 @@ async fn check_flow(
     Extension(visibility): Extension<Visibility>,
     Query(query): Query<FlowQuery>,
 ) -> ApiResult<axum::Json<FlowVerdict>> {
-    let FlowQuery { from, to, port, protocol } = &query;
-    if let Some(name) = [from, to].into_iter().find(|name| !visibility.includes(name)) {
-        return Err(ApiError::new(Code::Forbidden, format!("{name} is outside your scopes")));
+    let FlowQuery {
+        from,
+        to,
+        port,
+        protocol,
+    } = &query;
+    if let Some(name) = [from, to]
+        .into_iter()
+        .find(|name| !visibility.includes(name))
+    {
+        return Err(ApiError::new(
+            Code::Forbidden,
+            format!("{name} is outside your scopes"),
+        ));
     }
     let verdict = flow::check(&inventory(&app).await?, from, to, *protocol, *port);
-    verdict.map(axum::Json).map_err(|detail| ApiError::new(Code::NotFound, detail))
+    verdict
+        .map(axum::Json)
+        .map_err(|detail| ApiError::new(Code::NotFound, detail))
 }
 
 /// Returns the client certificate, in PEM, that a pool's Incus must trust.

@@ -32,7 +32,10 @@ pub(crate) enum Error {
 
 impl Error {
     pub(crate) fn failed(message: impl Into<String>) -> Self {
-        Self::Failed { code: 500, message: message.into() }
+        Self::Failed {
+            code: 500,
+            message: message.into(),
+        }
     }
 
     fn is_not_found(&self) -> bool {
@@ -63,7 +66,10 @@ pub(crate) struct Engines {
 
 impl Engines {
     pub(crate) fn new(identity: EngineIdentity) -> Self {
-        Self { identity, clients: Arc::default() }
+        Self {
+            identity,
+            clients: Arc::default(),
+        }
     }
 }
 
@@ -83,13 +89,22 @@ impl Incus {
                 .identity
                 .http_client(&spec.fingerprint)
                 .map_err(|error| Error::failed(chain(&error)))?;
-            clients.insert(spec.fingerprint.clone(), builder.connect_timeout(CONNECT_TIMEOUT).build()?);
+            clients.insert(
+                spec.fingerprint.clone(),
+                builder.connect_timeout(CONNECT_TIMEOUT).build()?,
+            );
         }
-        Ok(Self { http: clients[&spec.fingerprint].clone(), spec: spec.clone() })
+        Ok(Self {
+            http: clients[&spec.fingerprint].clone(),
+            spec: spec.clone(),
+        })
     }
 
     pub(crate) async fn of_pool(app: &App, pool: &str) -> ApiResult<Self> {
-        Ok(Self::connect(app, &app.require::<PoolSpec>(pool).await?.spec.incus)?)
+        Ok(Self::connect(
+            app,
+            &app.require::<PoolSpec>(pool).await?.spec.incus,
+        )?)
     }
 
     /// The path of the custom volumes.
@@ -99,12 +114,19 @@ impl Incus {
 
     /// Starts a request without a timeout. `path` is below `/1.0`.
     pub(crate) fn request(&self, method: Method, path: &str) -> RequestBuilder {
-        self.http.request(method, format!("{}/1.0{path}", self.spec.url.trim_end_matches('/')))
+        self.http.request(
+            method,
+            format!("{}/1.0{path}", self.spec.url.trim_end_matches('/')),
+        )
     }
 
     /// Reads an object.
     pub(crate) async fn get(&self, path: &str) -> Result<Value> {
-        let response = self.request(Method::GET, path).timeout(REQUEST_TIMEOUT).send().await?;
+        let response = self
+            .request(Method::GET, path)
+            .timeout(REQUEST_TIMEOUT)
+            .send()
+            .await?;
         Ok(envelope(response).await?["metadata"].take())
     }
 
@@ -117,14 +139,29 @@ impl Incus {
     }
 
     /// Sends a change. Returns the ID of its background operation, unless it is already complete.
-    pub(crate) async fn start(&self, method: Method, path: &str, body: &Value) -> Result<Option<String>> {
-        operation_id(self.request(method, path).json(body).timeout(REQUEST_TIMEOUT).send().await?).await
+    pub(crate) async fn start(
+        &self,
+        method: Method,
+        path: &str,
+        body: &Value,
+    ) -> Result<Option<String>> {
+        operation_id(
+            self.request(method, path)
+                .json(body)
+                .timeout(REQUEST_TIMEOUT)
+                .send()
+                .await?,
+        )
+        .await
     }
 
     /// Waits a few seconds for an operation. Returns it if it has finished, successfully or not.
     pub(crate) async fn poll(&self, id: &str) -> Result<Option<Value>> {
         // Incus reports a timeout and a failed operation in the same way.
-        let operation = match self.get(&format!("/operations/{id}/wait?timeout={WAIT_S}")).await {
+        let operation = match self
+            .get(&format!("/operations/{id}/wait?timeout={WAIT_S}"))
+            .await
+        {
             Err(Error::Failed { .. }) => self.get(&format!("/operations/{id}")).await?,
             result => result?,
         };
@@ -166,7 +203,10 @@ pub(crate) fn outcome(mut operation: Value) -> Result<Value> {
 /// The ID of the background operation that a response announces.
 pub(crate) async fn operation_id(response: Response) -> Result<Option<String>> {
     let body = envelope(response).await?;
-    Ok(body["metadata"]["id"].as_str().filter(|_| body["type"] == "async").map(str::to_owned))
+    Ok(body["metadata"]["id"]
+        .as_str()
+        .filter(|_| body["type"] == "async")
+        .map(str::to_owned))
 }
 
 async fn envelope(response: Response) -> Result<Value> {
@@ -177,7 +217,9 @@ async fn envelope(response: Response) -> Result<Value> {
             code: body["error_code"].as_u64().unwrap_or(500),
             message: text(&body["error"]).to_owned(),
         }),
-        _ => Err(Error::Unreachable("the response is not from Incus".to_owned())),
+        _ => Err(Error::Unreachable(
+            "the response is not from Incus".to_owned(),
+        )),
     }
 }
 
@@ -188,5 +230,7 @@ pub(crate) fn text(value: &Value) -> &str {
 
 /// The query string that directs a request to a cluster member.
 pub(crate) fn target(member: Option<&str>) -> String {
-    member.map(|member| format!("?target={member}")).unwrap_or_default()
+    member
+        .map(|member| format!("?target={member}"))
+        .unwrap_or_default()
 }

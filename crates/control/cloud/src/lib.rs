@@ -16,7 +16,9 @@ use dujiang_pki::EngineIdentity;
 /// Adds the service to an API server. `identity` authenticates it to Incus.
 pub fn register(extensions: &mut Extensions, identity: EngineIdentity) {
     dujiang_iaas::kinds::register(&mut extensions.kinds);
-    extensions.admission.push(Box::new(admission::CloudAdmission));
+    extensions
+        .admission
+        .push(Box::new(admission::CloudAdmission));
     workflows::register(&mut extensions.workflows);
     handlers::routes(&mut extensions.routes);
     upload::routes(&mut extensions.routes);

@@ -35,9 +35,18 @@ const IMAGE_GIB_MAX: u64 = 64;
 const HEADER_BYTES: usize = 512;
 /// Templates that give cloud-init's `NoCloud` data source the instance's configuration.
 const CLOUD_INIT_TEMPLATES: [(&str, &str); 3] = [
-    ("meta-data", "instance-id: {{ instance.name }}\nlocal-hostname: {{ instance.name }}\n"),
-    ("user-data", "{{ config_get(\"cloud-init.user-data\", \"#cloud-config\")|safe }}\n"),
-    ("vendor-data", "{{ config_get(\"cloud-init.vendor-data\", \"#cloud-config\")|safe }}\n"),
+    (
+        "meta-data",
+        "instance-id: {{ instance.name }}\nlocal-hostname: {{ instance.name }}\n",
+    ),
+    (
+        "user-data",
+        "{{ config_get(\"cloud-init.user-data\", \"#cloud-config\")|safe }}\n",
+    ),
+    (
+        "vendor-data",
+        "{{ config_get(\"cloud-init.vendor-data\", \"#cloud-config\")|safe }}\n",
+    ),
 ];
 
 pub(crate) fn routes(routes: &mut Routes) {
@@ -62,10 +71,16 @@ async fn upload_image(
     Query(query): Query<UploadQuery>,
     body: Body,
 ) -> ApiResult<StatusCode> {
-    let (image, incus) = (app.require::<ImageSpec>(&name).await?, Incus::of_pool(&app, &query.pool).await?);
+    let (image, incus) = (
+        app.require::<ImageSpec>(&name).await?,
+        Incus::of_pool(&app, &query.pool).await?,
+    );
     let fingerprint = upload(&incus, image.spec.kind, true, IMAGE_GIB_MAX, body).await?;
     commit::<ImageSpec>(&app, &incus, &image, &fingerprint, |image| {
-        Ok(image.status.pools.insert(query.pool.clone(), fingerprint.clone()))
+        Ok(image
+            .status
+            .pools
+            .insert(query.pool.clone(), fingerprint.clone()))
     })
     .await
 }
@@ -73,7 +88,11 @@ async fn upload_image(
 /// Supplies the disk of a machine without an image, in the same formats. It must fit the machine's flavor.
 #[utoipa::path(put, path = "/v1/machines/{name}/content", tag = "cloud", params(("name" = String, Path,)),
     request_body(content = String, content_type = "application/octet-stream"), responses((status = 204, description = "Stored")))]
-async fn upload_disk(State(app): State<App>, Path(name): Path<String>, body: Body) -> ApiResult<StatusCode> {
+async fn upload_disk(
+    State(app): State<App>,
+    Path(name): Path<String>,
+    body: Body,
+) -> ApiResult<StatusCode> {
     let check = |machine: &dujiang_api::Object<MachineSpec>| match (
         &machine.spec.image,
         machine.status.provisioned,
@@ -87,8 +106,14 @@ async fn upload_disk(State(app): State<App>, Path(name): Path<String>, body: Bod
     let machine = app.require::<MachineSpec>(&name).await?;
     check(&machine)?;
     let incus = Incus::of_pool(&app, &machine.status.pool).await?;
-    let fingerprint =
-        upload(&incus, machine.spec.kind, false, machine.status.requested.storage_gib, body).await?;
+    let fingerprint = upload(
+        &incus,
+        machine.spec.kind,
+        false,
+        machine.status.requested.storage_gib,
+        body,
+    )
+    .await?;
     commit::<MachineSpec>(&app, &incus, &machine, &fingerprint, |machine| {
         check(machine).map(|()| machine.status.imported_image.replace(fingerprint.clone()))
     })
@@ -154,17 +179,34 @@ async fn upload(
             "--{boundary}\r\nContent-Disposition: form-data; name=\"{name}\"; filename=\"{name}\"\r\n\r\n"
         )
     };
-    let metadata = metadata(text(&server["environment"]["architectures"][0]), &boundary, trusted)
-        .map_err(ApiError::internal)?;
-    let rootfs = part(if kind == MachineType::Container { "rootfs" } else { "rootfs.img" });
-    let head = [part("metadata").as_bytes(), &metadata, b"\r\n", rootfs.as_bytes()].concat();
+    let metadata = metadata(
+        text(&server["environment"]["architectures"][0]),
+        &boundary,
+        trusted,
+    )
+    .map_err(ApiError::internal)?;
+    let rootfs = part(if kind == MachineType::Container {
+        "rootfs"
+    } else {
+        "rootfs.img"
+    });
+    let head = [
+        part("metadata").as_bytes(),
+        &metadata,
+        b"\r\n",
+        rootfs.as_bytes(),
+    ]
+    .concat();
     let tail = format!("\r\n--{boundary}--\r\n");
 
     let (sender, mut receiver) = mpsc::channel::<io::Result<Bytes>>(4);
-    let request = incus
-        .request(Method::POST, "/images")
-        .header(header::CONTENT_TYPE, format!("multipart/form-data; boundary={boundary}"));
-    let request = request.body(reqwest::Body::wrap_stream(stream::poll_fn(move |cx| receiver.poll_recv(cx))));
+    let request = incus.request(Method::POST, "/images").header(
+        header::CONTENT_TYPE,
+        format!("multipart/form-data; boundary={boundary}"),
+    );
+    let request = request.body(reqwest::Body::wrap_stream(stream::poll_fn(move |cx| {
+        receiver.poll_recv(cx)
+    })));
     let send = async { Ok(request.send().await.map_err(incus::Error::from)?) };
     let copy = async move {
         // A closed channel means that the request has ended, and its result gives the reason.
@@ -186,10 +228,15 @@ async fn forward(
     sender: &mpsc::Sender<io::Result<Bytes>>,
 ) -> ApiResult<()> {
     let (mut chunks, mut header, mut length) = (body.into_data_stream(), Vec::new(), 0);
-    let incomplete =
-        || ApiError::new(Code::RequestIncomplete, "the upload stalled or was interrupted; send it again");
-    while let Some(chunk) =
-        tokio::time::timeout(IDLE_TIMEOUT, chunks.next()).await.map_err(|_| incomplete())?
+    let incomplete = || {
+        ApiError::new(
+            Code::RequestIncomplete,
+            "the upload stalled or was interrupted; send it again",
+        )
+    };
+    while let Some(chunk) = tokio::time::timeout(IDLE_TIMEOUT, chunks.next())
+        .await
+        .map_err(|_| incomplete())?
     {
         let chunk = chunk.map_err(|_| incomplete())?;
         length += chunk.len() as u64;
@@ -214,12 +261,16 @@ async fn forward(
 
 fn check_header(header: &[u8], kind: MachineType, gib_max: u64) -> ApiResult<()> {
     let number = |offset: usize| {
-        header[offset..offset + 8].iter().fold(0, |value, byte| value << 8 | u64::from(*byte))
+        header[offset..offset + 8]
+            .iter()
+            .fold(0, |value, byte| value << 8 | u64::from(*byte))
     };
     let is_valid = header.len() == HEADER_BYTES
         && match kind {
             // Incus detects compression by the first bytes, which this prefix rules out.
-            MachineType::Container => header.starts_with(b"./") && header[257..].starts_with(b"ustar"),
+            MachineType::Container => {
+                header.starts_with(b"./") && header[257..].starts_with(b"ustar")
+            }
             // qcow2 version 3 without a backing file or an external data file (docs/interop/qcow2.rst in QEMU).
             MachineType::VirtualMachine => {
                 header.starts_with(b"QFI\xfb\0\0\0\x03")
@@ -230,7 +281,11 @@ fn check_header(header: &[u8], kind: MachineType, gib_max: u64) -> ApiResult<()>
         };
     let detail = "the content is not an uncompressed tar archive that starts with ./ (containers) or a standalone qcow2 image \
                   (virtual machines); `dujiang machine import` converts other formats";
-    if is_valid { Ok(()) } else { Err(ApiError::invalid(detail)) }
+    if is_valid {
+        Ok(())
+    } else {
+        Err(ApiError::invalid(detail))
+    }
 }
 
 /// The metadata archive. `serial` makes the fingerprint unique, so that no two records share an image.
@@ -244,9 +299,13 @@ fn metadata(architecture: &str, serial: &str, with_templates: bool) -> io::Resul
     });
     let document = serde_json::json!({"architecture": architecture, "creation_date": Timestamp::now().as_second(),
         "properties": {"serial": serial}, "templates": targets.collect::<serde_json::Value>()});
-    let files = templates.map(|(name, content)| (format!("templates/{name}"), (*content).to_owned()));
+    let files =
+        templates.map(|(name, content)| (format!("templates/{name}"), (*content).to_owned()));
     let mut archive = tar::Builder::new(Vec::new());
-    for (path, content) in [("metadata.yaml".to_owned(), document.to_string())].into_iter().chain(files) {
+    for (path, content) in [("metadata.yaml".to_owned(), document.to_string())]
+        .into_iter()
+        .chain(files)
+    {
         let mut header = tar::Header::new_gnu();
         header.set_size(content.len() as u64);
         header.set_mode(0o644);
@@ -274,14 +333,34 @@ mod tests {
         let (tar, qcow2) = ((257, &b"ustar"[..]), (0, &b"QFI\xfb\0\0\0\x03"[..]));
         for (kind, header, is_valid) in [
             (MachineType::Container, header(&[(0, b"./"), tar]), true),
-            (MachineType::Container, header(&[(0, b"\x1f\x8b"), tar]), false),
+            (
+                MachineType::Container,
+                header(&[(0, b"\x1f\x8b"), tar]),
+                false,
+            ),
             (MachineType::Container, b"./".to_vec(), false),
             (MachineType::VirtualMachine, header(&[qcow2]), true),
-            (MachineType::VirtualMachine, header(&[qcow2, (15, b"\x70")]), false),
-            (MachineType::VirtualMachine, header(&[qcow2, (24, b"\x01")]), false),
-            (MachineType::VirtualMachine, header(&[qcow2, (79, b"\x04")]), false),
+            (
+                MachineType::VirtualMachine,
+                header(&[qcow2, (15, b"\x70")]),
+                false,
+            ),
+            (
+                MachineType::VirtualMachine,
+                header(&[qcow2, (24, b"\x01")]),
+                false,
+            ),
+            (
+                MachineType::VirtualMachine,
+                header(&[qcow2, (79, b"\x04")]),
+                false,
+            ),
         ] {
-            assert_eq!(check_header(&header, kind, 1).is_ok(), is_valid, "{header:?}");
+            assert_eq!(
+                check_header(&header, kind, 1).is_ok(),
+                is_valid,
+                "{header:?}"
+            );
         }
     }
 }

@@ -24,7 +24,9 @@ use crate::reconcile::{snapshot_name, source_path};
 
 const APPROVAL_TTL: Duration = Duration::from_secs(24 * 3600);
 /// Copying the disks of a whole host can take hours.
-const ENGINE_STEP: &[Step<()>] = &[Step::new((), "run").timeout_s(6 * 3600).point_of_no_return()];
+const ENGINE_STEP: &[Step<()>] = &[Step::new((), "run")
+    .timeout_s(6 * 3600)
+    .point_of_no_return()];
 
 pub(crate) fn register(workflows: &mut Workflows) {
     workflows.register::<RestoreWorkflow>();
@@ -88,10 +90,14 @@ impl Workflow for RestoreWorkflow {
         caller: &Caller,
         RestoreSnapshot { snapshot: name }: &RestoreSnapshot,
     ) -> ApiResult<Admission> {
-        let (snapshot, inventory) =
-            (ctx.app.require::<SnapshotSpec>(name).await?, inventory(&ctx.app).await?);
+        let (snapshot, inventory) = (
+            ctx.app.require::<SnapshotSpec>(name).await?,
+            inventory(&ctx.app).await?,
+        );
         if !inventory.is_live(&snapshot.metadata) || !is_ready(&snapshot.status.conditions) {
-            return Err(rejected(format!("{name} is not ready; see `dujiang describe snapshot {name}`")));
+            return Err(rejected(format!(
+                "{name} is not ready; see `dujiang describe snapshot {name}`"
+            )));
         }
         // Incus also restores a machine's old limits. The controller corrects them before it starts the machine, so a
         // restore cannot exceed a quota.
@@ -103,18 +109,24 @@ impl Workflow for RestoreWorkflow {
             .as_deref()
             .or_else(mounted_by)
             .and_then(|name| inventory.machines.get(name));
-        if let Some(machine) =
-            machine.filter(|it| it.spec.power != Power::Stopped || it.status.state != ProvisionState::Stopped)
-        {
+        if let Some(machine) = machine.filter(|it| {
+            it.spec.power != Power::Stopped || it.status.state != ProvisionState::Stopped
+        }) {
             return Err(rejected(format!(
                 "{0} must be stopped first: dujiang machine stop {0}",
                 machine.name()
             )));
         }
-        let works_alone = caller.is_administrator() && !approval_required(&ctx.app, &caller.name).await?;
-        let needs_approval = inventory.zone_of(name).is_none_or(|zone| zone.spec.approval) && !works_alone;
-        Ok(Admission::new(format!("revert {source} to {name}; later changes are lost"))
-            .approval(needs_approval.then_some(APPROVAL_TTL)))
+        let works_alone =
+            caller.is_administrator() && !approval_required(&ctx.app, &caller.name).await?;
+        let needs_approval = inventory
+            .zone_of(name)
+            .is_none_or(|zone| zone.spec.approval)
+            && !works_alone;
+        Ok(
+            Admission::new(format!("revert {source} to {name}; later changes are lost"))
+                .approval(needs_approval.then_some(APPROVAL_TTL)),
+        )
     }
 
     async fn run(
@@ -126,9 +138,14 @@ impl Workflow for RestoreWorkflow {
         let snapshot = ctx.app.require::<SnapshotSpec>(&params.snapshot).await?;
         let incus = Incus::of_pool(&ctx.app, &snapshot.status.pool).await?;
         let path = source_path(&incus, &snapshot.spec);
-        let progress =
-            drive(&incus, operation, Method::PUT, &path, json!({"restore": snapshot_name(&snapshot)}))
-                .await?;
+        let progress = drive(
+            &incus,
+            operation,
+            Method::PUT,
+            &path,
+            json!({"restore": snapshot_name(&snapshot)}),
+        )
+        .await?;
         if progress == Progress::Done && snapshot.spec.volume.is_some() {
             // A restored volume has its old quota until the size is set to a different string.
             let gib = incus::text(&incus.get(&path).await?["config"]["size"])
@@ -136,7 +153,11 @@ impl Workflow for RestoreWorkflow {
                 .and_then(|gib| gib.parse::<u64>().ok());
             if let Some(gib) = gib {
                 incus
-                    .run(Method::PATCH, &path, &json!({"config": {"size": format!("{}MiB", gib << 10)}}))
+                    .run(
+                        Method::PATCH,
+                        &path,
+                        &json!({"config": {"size": format!("{}MiB", gib << 10)}}),
+                    )
                     .await?;
             }
         }
@@ -161,7 +182,9 @@ impl Workflow for UndeleteWorkflow {
         Undelete { kind, object }: &Undelete,
     ) -> ApiResult<Admission> {
         undelete(&inventory(&ctx.app).await?, kind, object, Timestamp::now()).map_err(ApiError)?;
-        Ok(Admission::new(format!("cancel the deletion of {kind}/{object}")))
+        Ok(Admission::new(format!(
+            "cancel the deletion of {kind}/{object}"
+        )))
     }
 
     async fn run(
@@ -170,34 +193,52 @@ impl Workflow for UndeleteWorkflow {
         (): (),
         _: &mut Operation,
     ) -> ApiResult<Progress> {
-        let document =
-            undelete(&inventory(&ctx.app).await?, kind, object, Timestamp::now()).map_err(ApiError)?;
+        let document = undelete(&inventory(&ctx.app).await?, kind, object, Timestamp::now())
+            .map_err(ApiError)?;
         let key = format!("{kind}/{object}");
-        ctx.txn = Txn::new().check(&*key, document.metadata.revision).put(key, resources::encode(&document)?);
+        ctx.txn = Txn::new()
+            .check(&*key, document.metadata.revision)
+            .put(key, resources::encode(&document)?);
         Ok(Progress::Done)
     }
 }
 
 /// Checks that the member exists, and that no other drain or undrain of the cluster is in progress.
-async fn admit_member_change(ctx: &Context, name: &str, member: &str, drains: bool) -> ApiResult<()> {
+async fn admit_member_change(
+    ctx: &Context,
+    name: &str,
+    member: &str,
+    drains: bool,
+) -> ApiResult<()> {
     let pool = ctx.app.require::<PoolSpec>(name).await?;
     let members = &pool.status.members;
     if !pool.status.clustered || !members.contains_key(member) {
-        return Err(rejected(format!("{member} is not a cluster member of {name}; see `dujiang get pools`")));
+        return Err(rejected(format!(
+            "{member} is not a cluster member of {name}; see `dujiang get pools`"
+        )));
     }
-    if drains && !members.iter().any(|(other, state)| other != member && *state == MemberState::Online) {
-        return Err(rejected(format!("{name} has no other online member to take the machines")));
+    if drains
+        && !members
+            .iter()
+            .any(|(other, state)| other != member && *state == MemberState::Online)
+    {
+        return Err(rejected(format!(
+            "{name} has no other online member to take the machines"
+        )));
     }
     let pools = ctx.app.resources.list::<PoolSpec>().await?;
     let is_same_cluster = |name: &str| {
-        pools.iter().any(|it| it.name() == name && it.spec.incus.fingerprint == pool.spec.incus.fingerprint)
+        pools
+            .iter()
+            .any(|it| it.name() == name && it.spec.incus.fingerprint == pool.spec.incus.fingerprint)
     };
-    match ctx
-        .active
-        .iter()
-        .find(|other| other.spec.target.kind == PoolSpec::PLURAL && is_same_cluster(&other.spec.target.name))
-    {
-        Some(other) => Err(rejected(format!("{} is in progress on this cluster; wait for it", other.name()))),
+    match ctx.active.iter().find(|other| {
+        other.spec.target.kind == PoolSpec::PLURAL && is_same_cluster(&other.spec.target.name)
+    }) {
+        Some(other) => Err(rejected(format!(
+            "{} is in progress on this cluster; wait for it",
+            other.name()
+        ))),
         None => Ok(()),
     }
 }
@@ -209,19 +250,39 @@ async fn change_member(
     member: &str,
     drains: bool,
 ) -> ApiResult<Progress> {
-    let (incus, path) = (Incus::of_pool(&ctx.app, pool).await?, format!("/cluster/members/{member}"));
+    let (incus, path) = (
+        Incus::of_pool(&ctx.app, pool).await?,
+        format!("/cluster/members/{member}"),
+    );
     // Incus rejects a repeated request.
-    if operation.status.result.is_none() && (incus.get(&path).await?["status"] == "Evacuated") == drains {
+    if operation.status.result.is_none()
+        && (incus.get(&path).await?["status"] == "Evacuated") == drains
+    {
         let operations = incus.get("/operations?recursion=1").await?;
         let is_change = |other: &Value| {
             ["Evacuating cluster member", "Restoring cluster member"]
                 .contains(&incus::text(&other["description"]))
         };
-        let is_busy = operations["running"].as_array().into_iter().flatten().any(is_change);
-        return Ok(if is_busy { Progress::Waiting } else { Progress::Done });
+        let is_busy = operations["running"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .any(is_change);
+        return Ok(if is_busy {
+            Progress::Waiting
+        } else {
+            Progress::Done
+        });
     }
     let body = json!({"action": if drains { "evacuate" } else { "restore" }});
-    drive(&incus, operation, Method::POST, &format!("{path}/state"), body).await
+    drive(
+        &incus,
+        operation,
+        Method::POST,
+        &format!("{path}/state"),
+        body,
+    )
+    .await
 }
 
 macro_rules! member_workflow {
@@ -236,9 +297,16 @@ macro_rules! member_workflow {
             const EXECUTION: Execution = Execution::Background;
             const ACTION: Option<Action> = Some(Action::OperationsCreate);
 
-            async fn admit(ctx: &mut Context, _: &Caller, params: &$params) -> ApiResult<Admission> {
+            async fn admit(
+                ctx: &mut Context,
+                _: &Caller,
+                params: &$params,
+            ) -> ApiResult<Admission> {
                 admit_member_change(ctx, &params.pool, &params.member, $drains).await?;
-                Ok(Admission::new(format!("{} {} of pool {}", $verb, params.member, params.pool)))
+                Ok(Admission::new(format!(
+                    "{} {} of pool {}",
+                    $verb, params.member, params.pool
+                )))
             }
 
             async fn run(

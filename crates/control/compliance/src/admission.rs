@@ -25,16 +25,21 @@ pub(crate) struct StandardsAdmission;
 impl AdmissionStep for StandardsAdmission {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
         // A rollout checks its release before it changes anything, and must be able to roll back.
-        let Some(new) =
-            request.new.clone().filter(|new| !request.by_controller && new.metadata.deleted_at.is_none())
+        let Some(new) = request
+            .new
+            .clone()
+            .filter(|new| !request.by_controller && new.metadata.deleted_at.is_none())
         else {
             // Ending an exception early needs nobody's consent.
-            request.needs_approval =
-                (request.kind.info.kind == WaiverSpec::KIND).then_some(false).or(request.needs_approval);
+            request.needs_approval = (request.kind.info.kind == WaiverSpec::KIND)
+                .then_some(false)
+                .or(request.needs_approval);
             return Ok(());
         };
         match &*new.kind {
-            StandardSpec::KIND | TenantStandardSpec::KIND => admit_standard(app, request, &new).await,
+            StandardSpec::KIND | TenantStandardSpec::KIND => {
+                admit_standard(app, request, &new).await
+            }
             WaiverSpec::KIND => admit_waiver(request, new),
             kind if RESOURCE_KINDS.iter().any(|(known, _)| *known == kind) => {
                 admit_resource(app, request, new).await
@@ -45,28 +50,52 @@ impl AdmissionStep for StandardsAdmission {
 }
 
 /// An existing violation is reported, but blocks only new code. The resource can thus still be scaled, repaired and deleted.
-async fn admit_resource(app: &App, request: &mut AdmissionRequest<'_>, new: Document) -> ApiResult<()> {
-    let template =
-        |document: &Document| document.typed::<ApplicationSpec>().ok().map(|it| it.spec.template());
-    let old = request.old.clone().filter(|old| template(old) == template(&new));
-    let (rulebook, subjects) =
-        (rulebook(app).await?, subjects_of_resource(app, new, request.old.clone()).await?);
+async fn admit_resource(
+    app: &App,
+    request: &mut AdmissionRequest<'_>,
+    new: Document,
+) -> ApiResult<()> {
+    let template = |document: &Document| {
+        document
+            .typed::<ApplicationSpec>()
+            .ok()
+            .map(|it| it.spec.template())
+    };
+    let old = request
+        .old
+        .clone()
+        .filter(|old| template(old) == template(&new));
+    let (rulebook, subjects) = (
+        rulebook(app).await?,
+        subjects_of_resource(app, new, request.old.clone()).await?,
+    );
     let findings = evaluate(rulebook.clone(), subjects).await?.findings;
-    let mut blocking: Vec<&Finding> =
-        findings.iter().filter(|finding| finding.reaches(Enforcement::Enforce)).collect();
+    let mut blocking: Vec<&Finding> = findings
+        .iter()
+        .filter(|finding| finding.reaches(Enforcement::Enforce))
+        .collect();
     if let Some(old) = old.filter(|_| !blocking.is_empty()) {
-        let before = evaluate(rulebook, subjects_of_resource(app, old, None).await?).await?.findings;
+        let before = evaluate(rulebook, subjects_of_resource(app, old, None).await?)
+            .await?
+            .findings;
         blocking.retain(|finding| !before.iter().any(|other| other.is_same(finding)));
     }
     reject_blocking(blocking)?;
     request.warnings.extend(
-        findings.iter().filter(|finding| finding.reaches(Enforcement::Warn)).map(ToString::to_string),
+        findings
+            .iter()
+            .filter(|finding| finding.reaches(Enforcement::Warn))
+            .map(ToString::to_string),
     );
     Ok(())
 }
 
 /// Runs the examples, and tells the author what the rule finds today.
-async fn admit_standard(app: &App, request: &mut AdmissionRequest<'_>, new: &Document) -> ApiResult<()> {
+async fn admit_standard(
+    app: &App,
+    request: &mut AdmissionRequest<'_>,
+    new: &Document,
+) -> ApiResult<()> {
     let parse = |document: &Document| serde_json::from_value::<StandardSpec>(document.spec.clone());
     let (name, spec, old) = (
         new.name().to_owned(),
@@ -74,9 +103,13 @@ async fn admit_standard(app: &App, request: &mut AdmissionRequest<'_>, new: &Doc
         request.old.as_ref().and_then(|old| parse(old).ok()),
     );
     let is_group = new.kind == StandardSpec::KIND;
-    if old.as_ref().is_some_and(|old| old.enforcement > spec.enforcement) {
+    if old
+        .as_ref()
+        .is_some_and(|old| old.enforcement > spec.enforcement)
+    {
         // Weakening a standard of the group is like deleting it.
-        request.needs_approval = Some(is_group && approval_required(app, &request.caller.name).await?);
+        request.needs_approval =
+            Some(is_group && approval_required(app, &request.caller.name).await?);
     }
     if old.is_some_and(|old| old.has_same_rule(&spec) && old.enforcement >= spec.enforcement) {
         return Ok(());
@@ -92,7 +125,10 @@ async fn admit_standard(app: &App, request: &mut AdmissionRequest<'_>, new: &Doc
     let rulebook = Rulebook {
         waivers,
         ..if is_group {
-            Rulebook { standards: only, ..Rulebook::default() }
+            Rulebook {
+                standards: only,
+                ..Rulebook::default()
+            }
         } else {
             Rulebook::of_tenant(only)
         }
@@ -100,10 +136,13 @@ async fn admit_standard(app: &App, request: &mut AdmissionRequest<'_>, new: &Doc
     let subjects = all_subjects(app, &rulebook).await?;
     let mut findings = evaluate(rulebook, subjects).await?.findings;
     findings.retain(|finding| finding.standard == name && finding.waiver.is_none());
+    request.warnings.extend(
+        (!findings.is_empty())
+            .then(|| format!("existing violations of {name}: {}", findings.len())),
+    );
     request
         .warnings
-        .extend((!findings.is_empty()).then(|| format!("existing violations of {name}: {}", findings.len())));
-    request.warnings.extend(findings.iter().map(ToString::to_string));
+        .extend(findings.iter().map(ToString::to_string));
     Ok(())
 }
 
@@ -111,10 +150,17 @@ fn admit_waiver(request: &mut AdmissionRequest<'_>, mut new: Document) -> ApiRes
     if request.old.as_ref().is_some_and(|old| old.spec == new.spec) {
         return Ok(());
     }
-    let (expires_at, now) =
-        (new.typed::<WaiverSpec>().map_err(ApiError::internal)?.spec.expires_at, Timestamp::now());
+    let (expires_at, now) = (
+        new.typed::<WaiverSpec>()
+            .map_err(ApiError::internal)?
+            .spec
+            .expires_at,
+        Timestamp::now(),
+    );
     if expires_at <= now || expires_at > now + WAIVER_DURATION_MAX {
-        return Err(ApiError::invalid("spec.expires_at: must be in the future, and at most a year ahead"));
+        return Err(ApiError::invalid(
+            "spec.expires_at: must be in the future, and at most a year ahead",
+        ));
     }
     new.status = json!(WaiverStatus {
         requested_by: request.caller.name.clone(),

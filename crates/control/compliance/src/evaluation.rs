@@ -8,8 +8,8 @@ use dujiang_apiserver::App;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_iaas::kinds::EnvironmentSpec;
 use dujiang_standards::{
-    Finding, RESOURCE_KINDS, Report, Rulebook, StandardSpec, Subject, TenantStandardSpec, WaiverSpec,
-    built_in,
+    Finding, RESOURCE_KINDS, Report, Rulebook, StandardSpec, Subject, TenantStandardSpec,
+    WaiverSpec, built_in,
 };
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
@@ -66,42 +66,78 @@ pub async fn rulebook(app: &App) -> ApiResult<Rulebook> {
 
 /// Checks subjects on a blocking thread, so that no rule delays a lease.
 pub async fn evaluate(rulebook: Rulebook, subjects: Vec<Subject>) -> ApiResult<Report> {
-    spawn_blocking(move || rulebook.check(&subjects, Timestamp::now())).await.map_err(ApiError::internal)
+    spawn_blocking(move || rulebook.check(&subjects, Timestamp::now()))
+        .await
+        .map_err(ApiError::internal)
 }
 
 /// Fails with the remedies if there are any findings.
 pub fn reject_blocking<'a>(findings: impl IntoIterator<Item = &'a Finding>) -> ApiResult<()> {
-    let quoted: Vec<String> =
-        findings.into_iter().take(QUOTED_FINDINGS_MAX).map(|it| format!("{it}. {}", it.remedy.en)).collect();
-    if quoted.is_empty() { Ok(()) } else { Err(ApiError::new(Code::StandardViolated, quoted.join(" "))) }
+    let quoted: Vec<String> = findings
+        .into_iter()
+        .take(QUOTED_FINDINGS_MAX)
+        .map(|it| format!("{it}. {}", it.remedy.en))
+        .collect();
+    if quoted.is_empty() {
+        Ok(())
+    } else {
+        Err(ApiError::new(Code::StandardViolated, quoted.join(" ")))
+    }
 }
 
 /// The scope that contains a resource, and its declared owner. Labels are ignored, because their authors could choose them.
 fn placement(app: &App, document: &Document) -> (String, Option<String>) {
-    if app.kinds.find(&document.kind).is_some_and(|kind| kind.access.is_tenant_owned()) {
-        return (tenancy::scopes(document.name()).last().unwrap_or_default().to_owned(), None);
+    if app
+        .kinds
+        .find(&document.kind)
+        .is_some_and(|kind| kind.access.is_tenant_owned())
+    {
+        return (
+            tenancy::scopes(document.name())
+                .last()
+                .unwrap_or_default()
+                .to_owned(),
+            None,
+        );
     }
     let text = |field: &str| document.spec[field].as_str().map(str::to_owned);
     if document.kind == ApplicationSpec::KIND {
         return (text("environment").unwrap_or_default(), text("owner"));
     }
-    let name =
-        text("application").or_else(|| (document.kind == "MigrationSet").then(|| document.name().to_owned()));
-    let application =
-        name.and_then(|name| Some(app.cache().applications.get(&name.parse().ok()?)?.spec.clone()));
+    let name = text("application")
+        .or_else(|| (document.kind == "MigrationSet").then(|| document.name().to_owned()));
+    let application = name.and_then(|name| {
+        Some(
+            app.cache()
+                .applications
+                .get(&name.parse().ok()?)?
+                .spec
+                .clone(),
+        )
+    });
     let (environment, owner) = application.map_or((None, None), |it| (it.environment, it.owner));
     (environment.unwrap_or_default(), text("owner").or(owner))
 }
 
 /// The team and the zone of something in `scope`, which is a tenant, a project, an environment or empty.
-pub async fn team_and_zone(app: &App, scope: &str, owner: Option<String>) -> ApiResult<(String, String)> {
-    let project = tenancy::scopes(scope).take(2).last().filter(|name| !name.is_empty());
+pub async fn team_and_zone(
+    app: &App,
+    scope: &str,
+    owner: Option<String>,
+) -> ApiResult<(String, String)> {
+    let project = tenancy::scopes(scope)
+        .take(2)
+        .last()
+        .filter(|name| !name.is_empty());
     let team = owner.unwrap_or_else(|| project.unwrap_or(PLATFORM_TEAM).to_owned());
     let environment = match tenancy::environment(scope) {
         Some(name) => app.resources.get::<EnvironmentSpec>(name).await?,
         None => None,
     };
-    Ok((team, environment.map_or_else(|| "internal".to_owned(), |it| it.spec.zone)))
+    Ok((
+        team,
+        environment.map_or_else(|| "internal".to_owned(), |it| it.spec.zone),
+    ))
 }
 
 /// The subjects of a resource, each with its zone and team. `old` is its stored version.
@@ -120,7 +156,8 @@ pub async fn subjects_of_resource(
         .await
         .map_err(ApiError::internal)?;
     for subject in &mut subjects {
-        (subject.team, subject.zone, subject.owner_scope) = (team.clone(), zone.clone(), scope.clone());
+        (subject.team, subject.zone, subject.owner_scope) =
+            (team.clone(), zone.clone(), scope.clone());
     }
     Ok(subjects)
 }
@@ -134,11 +171,17 @@ pub(crate) async fn all_subjects(app: &App, rulebook: &Rulebook) -> ApiResult<Ve
         .map(|it| it.scope.as_str())
         .collect();
     let is_needed = |kind: &str| scopes.contains(&kind) || ["Api", "MigrationSet"].contains(&kind);
-    let plurals: Vec<&str> =
-        RESOURCE_KINDS.iter().filter(|(kind, _)| is_needed(kind)).map(|(_, plural)| *plural).collect();
+    let plurals: Vec<&str> = RESOURCE_KINDS
+        .iter()
+        .filter(|(kind, _)| is_needed(kind))
+        .map(|(_, plural)| *plural)
+        .collect();
     let mut subjects = app.extension::<RunningSubjects>()(app.clone()).await?;
-    for document in
-        app.documents(&plurals, None).await?.into_iter().filter(|it| it.metadata.deleted_at.is_none())
+    for document in app
+        .documents(&plurals, None)
+        .await?
+        .into_iter()
+        .filter(|it| it.metadata.deleted_at.is_none())
     {
         subjects.extend(subjects_of_resource(app, document, None).await?);
     }

@@ -14,7 +14,9 @@ pub use evaluation::{
 /// Adds the service to an API server that has the cloud's kinds. `running` supplies subjects that are not resources.
 pub fn register(extensions: &mut Extensions, running: RunningSubjects) {
     dujiang_standards::register(&mut extensions.kinds);
-    extensions.admission.push(Box::new(admission::StandardsAdmission));
+    extensions
+        .admission
+        .push(Box::new(admission::StandardsAdmission));
     scan::routes(&mut extensions.routes);
     extensions.state(running);
     extensions.controller("compliance scan", scan::run);

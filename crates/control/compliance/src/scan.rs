@@ -33,7 +33,10 @@ pub(crate) fn routes(all: &mut Routes) {
 }
 
 async fn scan(app: &App, visibility: &Visibility) -> ApiResult<BTreeMap<String, Scorecard>> {
-    let (_permit, rulebook) = (SCANS.acquire().await.map_err(ApiError::internal)?, rulebook(app).await?);
+    let (_permit, rulebook) = (
+        SCANS.acquire().await.map_err(ApiError::internal)?,
+        rulebook(app).await?,
+    );
     let mut subjects = all_subjects(app, &rulebook).await?;
     subjects.retain(|subject| visibility.includes(&subject.owner_scope));
     Ok(scorecards(evaluate(rulebook, subjects).await?))
@@ -49,10 +52,15 @@ async fn get_scorecards(
     for entry in app.store().list(TREND_PREFIX).await?.entries {
         let scores: BTreeMap<String, Score> = codec::decode(&entry)?.value;
         // A team outside the caller's scopes may also own resources that the caller cannot see.
-        for (team, scorecard) in teams.iter_mut().filter(|(team, _)| visibility.includes(team)) {
-            scorecard
-                .trend
-                .extend(scores.get(team).map(|score| (entry.key[TREND_PREFIX.len()..].to_owned(), *score)));
+        for (team, scorecard) in teams
+            .iter_mut()
+            .filter(|(team, _)| visibility.includes(team))
+        {
+            scorecard.trend.extend(
+                scores
+                    .get(team)
+                    .map(|score| (entry.key[TREND_PREFIX.len()..].to_owned(), *score)),
+            );
         }
     }
     Ok(Json(teams))
@@ -66,22 +74,33 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
         if !is_empty {
             record(&app, &scan(&app, &Visibility::All).await?).await?;
         }
-        tokio::time::sleep(if is_empty { SCAN_INTERVAL / 20 } else { SCAN_INTERVAL }).await;
+        tokio::time::sleep(if is_empty {
+            SCAN_INTERVAL / 20
+        } else {
+            SCAN_INTERVAL
+        })
+        .await;
     }
 }
 
 /// Publishes each built-in standard once, at `warn`.
 async fn seed(app: &App) -> ApiResult<()> {
-    let mut seeded: BTreeSet<String> =
-        codec::read(app.store().as_ref(), SEEDED_KEY).await?.map(|it| it.value).unwrap_or_default();
+    let mut seeded: BTreeSet<String> = codec::read(app.store().as_ref(), SEEDED_KEY)
+        .await?
+        .map(|it| it.value)
+        .unwrap_or_default();
     let mut txn = Txn::new();
-    for (id, spec) in built_in().into_iter().filter(|(id, _)| seeded.insert(id.clone())) {
+    for (id, spec) in built_in()
+        .into_iter()
+        .filter(|(id, _)| seeded.insert(id.clone()))
+    {
         if app.resources.get::<StandardSpec>(&id).await?.is_none() {
             txn.save(&admission::new_object(&id, spec))?;
         }
     }
     if !txn.writes.is_empty() {
-        app.commit(txn.put(SEEDED_KEY, codec::encode(&seeded)?)).await?;
+        app.commit(txn.put(SEEDED_KEY, codec::encode(&seeded)?))
+            .await?;
     }
     Ok(())
 }
@@ -89,26 +108,45 @@ async fn seed(app: &App) -> ApiResult<()> {
 async fn record(app: &App, teams: &BTreeMap<String, Scorecard>) -> ApiResult<()> {
     let mut samples = Vec::new();
     for (team, scorecard) in teams {
-        for (label, enforcement) in
-            [("audit", Enforcement::Audit), ("warn", Enforcement::Warn), ("enforce", Enforcement::Enforce)]
-        {
-            let findings =
-                scorecard.findings.iter().filter(|it| it.waiver.is_none() && it.enforcement == enforcement);
+        for (label, enforcement) in [
+            ("audit", Enforcement::Audit),
+            ("warn", Enforcement::Warn),
+            ("enforce", Enforcement::Enforce),
+        ] {
+            let findings = scorecard
+                .findings
+                .iter()
+                .filter(|it| it.waiver.is_none() && it.enforcement == enforcement);
             samples.push((
-                vec![("team", team.replace(['"', '\\', '\n'], "_")), ("enforcement", label.to_owned())],
+                vec![
+                    ("team", team.replace(['"', '\\', '\n'], "_")),
+                    ("enforcement", label.to_owned()),
+                ],
                 findings.map(|_| 1.0).sum(),
             ));
         }
     }
-    app.metrics.set_gauge("standard_violations", "Findings of the last scan that no waiver covers", samples);
-    let scores = codec::encode(&teams.iter().map(|(team, it)| (team, it.total)).collect::<BTreeMap<_, _>>())?;
+    app.metrics.set_gauge(
+        "standard_violations",
+        "Findings of the last scan that no waiver covers",
+        samples,
+    );
+    let scores = codec::encode(
+        &teams
+            .iter()
+            .map(|(team, it)| (team, it.total))
+            .collect::<BTreeMap<_, _>>(),
+    )?;
     let (key, days) = (
         format!("{TREND_PREFIX}{}", Timestamp::now().strftime("%F")),
         app.store().list(TREND_PREFIX).await?.entries,
     );
     if days.iter().all(|day| day.key != key || day.value != scores) {
         let expired = days.iter().rev().skip(TREND_DAYS);
-        app.commit(expired.fold(Txn::new().put(key, scores), |txn, day| txn.delete(&*day.key))).await?;
+        app.commit(expired.fold(Txn::new().put(key, scores), |txn, day| {
+            txn.delete(&*day.key)
+        }))
+        .await?;
     }
     Ok(())
 }

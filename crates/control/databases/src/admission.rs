@@ -26,11 +26,17 @@ fn migrations(document: Option<&Document>) -> Option<Vec<Migration>> {
 #[async_trait]
 impl AdmissionStep for AppliedMigrations {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
-        let (Some(old), Some(new)) = (migrations(request.old.as_ref()), migrations(request.new.as_ref()))
-        else {
+        let (Some(old), Some(new)) = (
+            migrations(request.old.as_ref()),
+            migrations(request.new.as_ref()),
+        ) else {
             return Ok(());
         };
-        let changed: Vec<i32> = old.iter().filter(|it| !new.contains(it)).map(|it| it.version).collect();
+        let changed: Vec<i32> = old
+            .iter()
+            .filter(|it| !new.contains(it))
+            .map(|it| it.version)
+            .collect();
         if changed.is_empty() {
             return Ok(());
         }
@@ -39,17 +45,23 @@ impl AdmissionStep for AppliedMigrations {
             units.push((
                 unit,
                 state
-                    .map_err(|cause| rejected(format!("cannot tell which migrations are applied: {cause}")))?
+                    .map_err(|cause| {
+                        rejected(format!("cannot tell which migrations are applied: {cause}"))
+                    })?
                     .applied,
             ));
         }
         for version in changed {
-            let mut applied = units.iter().filter_map(|(unit, applied)| Some((unit, applied.get(&version)?)));
+            let mut applied = units
+                .iter()
+                .filter_map(|(unit, applied)| Some((unit, applied.get(&version)?)));
             // The oldest migrations may be omitted once every unit has them.
             let is_retired = new.first().is_some_and(|first| version < first.version)
                 && applied.clone().count() == units.len();
             let sum = new.iter().find(|it| it.version == version).map(checksum);
-            if let Some((unit, _)) = applied.find(|(_, it)| Some(*it) != sum.as_ref()).filter(|_| !is_retired)
+            if let Some((unit, _)) = applied
+                .find(|(_, it)| Some(*it) != sum.as_ref())
+                .filter(|_| !is_retired)
             {
                 let verb = if sum.is_some() { "edited" } else { "removed" };
                 return Err(rejected(format!(

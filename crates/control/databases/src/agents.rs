@@ -44,7 +44,10 @@ pub(crate) async fn poll<T: DeserializeOwned>(
     request: &JobRequest,
 ) -> ApiResult<Poll<T>> {
     let name = unit.name();
-    let host = unit.status.host_in(dc).and_then(|host| app.cache().hosts.get(host).cloned());
+    let host = unit
+        .status
+        .host_in(dc)
+        .and_then(|host| app.cache().hosts.get(host).cloned());
     let host = host.ok_or_else(|| rejected(format!("{name} has no replica in {dc}")))?;
     let (path, body) = (format!("/v1/units/{name}/jobs"), json!(request));
     let state = match proxy::to_agent(app, &host.spec, Method::POST, &path, Some(&body)).await {
@@ -52,9 +55,9 @@ pub(crate) async fn poll<T: DeserializeOwned>(
         Err(cause) => Err(cause),
     };
     match state {
-        Ok(JobState::Succeeded(result)) => {
-            serde_json::from_value(result).map(Poll::Done).map_err(ApiError::internal)
-        }
+        Ok(JobState::Succeeded(result)) => serde_json::from_value(result)
+            .map(Poll::Done)
+            .map_err(ApiError::internal),
         Ok(JobState::Running) => Ok(Poll::Running),
         Ok(JobState::Failed(cause)) => Err(rejected(format!("{name} in {dc}: {cause}"))),
         Err(cause) => Ok(Poll::Unreachable(format!("{name} in {dc}: {cause}"))),
@@ -68,7 +71,10 @@ pub(crate) async fn call<T: DeserializeOwned>(
     dc: &DcId,
     command: Command,
 ) -> ApiResult<T> {
-    let request = JobRequest { id: uuid::Uuid::new_v4().to_string(), command };
+    let request = JobRequest {
+        id: uuid::Uuid::new_v4().to_string(),
+        command,
+    };
     let outcome = async {
         loop {
             match poll(app, unit, dc, &request).await? {
@@ -78,23 +84,36 @@ pub(crate) async fn call<T: DeserializeOwned>(
             }
         }
     };
-    let late = |_| rejected(format!("{} in {dc} did not respond within {CALL_TIMEOUT:?}", unit.name()));
+    let late = |_| {
+        rejected(format!(
+            "{} in {dc} did not respond within {CALL_TIMEOUT:?}",
+            unit.name()
+        ))
+    };
     timeout(CALL_TIMEOUT, outcome).await.map_err(late)?
 }
 
 /// The databases of these units, as far as their agents respond.
 pub(crate) async fn views(app: &App, units: &[Unit]) -> ApiResult<BTreeMap<UnitId, DatabaseView>> {
     let repositories = app.resources.list::<BackupRepositorySpec>().await?;
-    let hosts: BTreeSet<HostId> =
-        units.iter().flat_map(|unit| unit.status.placement.values().map(|it| it.host.clone())).collect();
-    let requests: Vec<_> = hosts.into_iter().map(|host| read_reports(app, host)).collect();
-    let responses = stream::iter(requests).buffer_unordered(CONCURRENT_REQUESTS).collect::<Vec<_>>().await;
+    let hosts: BTreeSet<HostId> = units
+        .iter()
+        .flat_map(|unit| unit.status.placement.values().map(|it| it.host.clone()))
+        .collect();
+    let requests: Vec<_> = hosts
+        .into_iter()
+        .map(|host| read_reports(app, host))
+        .collect();
+    let responses = stream::iter(requests)
+        .buffer_unordered(CONCURRENT_REQUESTS)
+        .collect::<Vec<_>>()
+        .await;
     let reports: BTreeMap<_, _> = responses.into_iter().flatten().collect();
     let view = |unit: &Unit| {
         let id = UnitId::new(unit.name()).ok()?;
         let placements = unit.status.placement.iter();
-        let replicas =
-            placements.filter_map(|(dc, it)| Some((dc.clone(), reports.get(&it.host)?.get(&id)?.clone())));
+        let replicas = placements
+            .filter_map(|(dc, it)| Some((dc.clone(), reports.get(&it.host)?.get(&id)?.clone())));
         let view = DatabaseView {
             application: unit.spec.application.clone(),
             home: unit.status.home.clone(),
@@ -113,35 +132,70 @@ pub(crate) async fn views(app: &App, units: &[Unit]) -> ApiResult<BTreeMap<UnitI
 
 /// The database of one unit.
 pub(crate) async fn view(app: &App, unit: &Unit) -> ApiResult<DatabaseView> {
-    let view = views(app, std::slice::from_ref(unit)).await?.into_values().next();
+    let view = views(app, std::slice::from_ref(unit))
+        .await?
+        .into_values()
+        .next();
     view.ok_or_else(|| ApiError::not_found("Unit", unit.name()))
 }
 
 /// The PostgreSQL version that the unit's primary runs.
 pub(crate) async fn running_version(app: &App, unit: &Unit) -> ApiResult<String> {
     let mut view = view(app, unit).await?;
-    let version = view.replicas.remove(&view.home).and_then(|report| report.version);
+    let version = view
+        .replicas
+        .remove(&view.home)
+        .and_then(|report| report.version);
     version.ok_or_else(|| rejected(format!("the primary of {} does not respond", unit.name())))
 }
 
-async fn read_reports(app: &App, name: HostId) -> Option<(HostId, BTreeMap<UnitId, DatabaseReport>)> {
-    let host = app.cache().hosts.get(&name).filter(|_| app.is_reporting(&name))?.spec.clone();
+async fn read_reports(
+    app: &App,
+    name: HostId,
+) -> Option<(HostId, BTreeMap<UnitId, DatabaseReport>)> {
+    let host = app
+        .cache()
+        .hosts
+        .get(&name)
+        .filter(|_| app.is_reporting(&name))?
+        .spec
+        .clone();
     let read = async {
-        proxy::to_agent(app, &host, Method::GET, "/v1/databases", None).await.ok()?.json().await.ok()
+        proxy::to_agent(app, &host, Method::GET, "/v1/databases", None)
+            .await
+            .ok()?
+            .json()
+            .await
+            .ok()
     };
     Some((name, timeout(REPORT_TIMEOUT, read).await.ok()??))
 }
 
 /// The data center for work that should not load the primary: that of a reachable standby, or else the home.
 pub(crate) fn worker(unit: &Unit, view: &DatabaseView) -> ApiResult<DcId> {
-    let region = |dc: &DcId| unit.status.placement.get(dc).map(|placement| &placement.region);
-    let dc = view.replicas.keys().min_by_key(|dc| (**dc == view.home, region(dc) != region(&view.home)));
-    dc.cloned()
-        .ok_or_else(|| rejected(format!("no agent of {} is reachable; see `dujiang status`", unit.name())))
+    let region = |dc: &DcId| {
+        unit.status
+            .placement
+            .get(dc)
+            .map(|placement| &placement.region)
+    };
+    let dc = view
+        .replicas
+        .keys()
+        .min_by_key(|dc| (**dc == view.home, region(dc) != region(&view.home)));
+    dc.cloned().ok_or_else(|| {
+        rejected(format!(
+            "no agent of {} is reachable; see `dujiang status`",
+            unit.name()
+        ))
+    })
 }
 
 /// The schema of each of an application's units, or why it is unknown.
-pub async fn schema_states(app: &App, application: &str) -> BTreeMap<UnitId, Result<SchemaState, String>> {
+pub async fn schema_states(
+    app: &App,
+    application: &str,
+) -> BTreeMap<UnitId, Result<SchemaState, String>> {
     let inspect = async |id: &UnitId, unit: &Unit| {
         let state = call(app, unit, &unit.status.home, Command::InspectSchema).await;
         (id.clone(), state.map_err(|error| error.0.detail))
@@ -152,5 +206,8 @@ pub async fn schema_states(app: &App, application: &str) -> BTreeMap<UnitId, Res
         .iter()
         .filter(|(_, it)| it.spec.application.as_str() == application && !it.spec.slots.is_empty());
     let requests: Vec<_> = units.map(|(id, unit)| inspect(id, unit)).collect();
-    stream::iter(requests).buffer_unordered(CONCURRENT_REQUESTS).collect().await
+    stream::iter(requests)
+        .buffer_unordered(CONCURRENT_REQUESTS)
+        .collect()
+        .await
 }

@@ -25,8 +25,10 @@ pub(crate) async fn report(
     common_until: Timestamp,
 ) -> ApiResult<DiscardReport> {
     let read = |(dc, copy): Source<'_>| {
-        let command =
-            Command::ListActivity { copy: copy.map(str::to_owned), since: common_until - TRANSACTION_MAX };
+        let command = Command::ListActivity {
+            copy: copy.map(str::to_owned),
+            since: common_until - TRANSACTION_MAX,
+        };
         let dc = dc.clone();
         async move { agents::call::<Activity>(app, unit, &dc, command).await }
     };

@@ -46,10 +46,15 @@ async fn list_databases(State(app): State<App>) -> ApiResult<Json<BTreeMap<UnitI
 /// Reads the unit's backups from its repository, including those of earlier databases.
 #[utoipa::path(get, path = "/v1/units/{name}/backups", tag = "databases", params(("name" = String, Path,)),
     responses((status = 200, body = Vec<Series>)))]
-async fn list_backups(State(app): State<App>, Path(name): Path<String>) -> ApiResult<Json<Vec<Series>>> {
+async fn list_backups(
+    State(app): State<App>,
+    Path(name): Path<String>,
+) -> ApiResult<Json<Vec<Series>>> {
     let unit = app.require::<UnitSpec>(&name).await?;
     let dc = agents::worker(&unit, &agents::view(&app, &unit).await?)?;
-    agents::call(&app, &unit, &dc, Command::ListSeries).await.map(Json)
+    agents::call(&app, &unit, &dc, Command::ListSeries)
+        .await
+        .map(Json)
 }
 
 /// Lists the client sessions on the unit's primary, with their statements and the sessions that block them.
@@ -60,7 +65,9 @@ async fn list_database_sessions(
     Path(name): Path<String>,
 ) -> ApiResult<Json<Vec<DatabaseSession>>> {
     let unit = app.require::<UnitSpec>(&name).await?;
-    agents::call(&app, &unit, &unit.status.home, Command::ListSessions).await.map(Json)
+    agents::call(&app, &unit, &unit.status.home, Command::ListSessions)
+        .await
+        .map(Json)
 }
 
 /// Starts the server of a copy, for use with read-only database credentials.
@@ -76,7 +83,9 @@ async fn open_copy(
     let view = agents::view(&app, &unit).await?;
     let dc = dc.as_ref().or_else(|| Some(view.find_copy(&copy)?.0));
     let dc = dc.ok_or_else(|| ApiError::not_found("Copy", &copy))?;
-    agents::call(&app, &unit, dc, Command::OpenCopy { copy }).await.map(Json)
+    agents::call(&app, &unit, dc, Command::OpenCopy { copy })
+        .await
+        .map(Json)
 }
 
 /// Compares the schema of each of the application's units with its `MigrationSet` and with the other units.
@@ -87,7 +96,12 @@ async fn get_schema_drift(
     Path(name): Path<String>,
 ) -> ApiResult<Json<BTreeMap<UnitId, SchemaDrift>>> {
     app.require::<ApplicationSpec>(&name).await?;
-    let desired = app.resources.get::<MigrationSetSpec>(&name).await?.map(|it| it.spec).unwrap_or_default();
+    let desired = app
+        .resources
+        .get::<MigrationSetSpec>(&name)
+        .await?
+        .map(|it| it.spec)
+        .unwrap_or_default();
     let states = agents::schema_states(&app, &name).await;
     Ok(Json(drift(&states, &desired.migrations)))
 }

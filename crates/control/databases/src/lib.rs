@@ -15,7 +15,9 @@ use dujiang_apiserver::Extensions;
 
 /// Adds the service to an API server.
 pub fn register(extensions: &mut Extensions) {
-    extensions.admission.push(Box::new(admission::AppliedMigrations));
+    extensions
+        .admission
+        .push(Box::new(admission::AppliedMigrations));
     handlers::routes(&mut extensions.routes);
     workflows::register(&mut extensions.workflows);
     extensions.controller("test restore scheduler", scheduler::run);

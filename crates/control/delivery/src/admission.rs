@@ -27,7 +27,13 @@ impl AdmissionStep for DeliveryAdmission {
             _ if request.by_controller => {}
             ApplicationSpec::KIND => {
                 let Some(new) = typed(new) else { return Ok(()) };
-                check_program(app, typed(old).as_ref(), &new, request.caller.has_certificate()).await?;
+                check_program(
+                    app,
+                    typed(old).as_ref(),
+                    &new,
+                    request.caller.has_certificate(),
+                )
+                .await?;
             }
             PipelineSpec::KIND => {
                 let (old, new) = (typed::<PipelineSpec>(old), typed::<PipelineSpec>(new));
@@ -52,7 +58,9 @@ impl AdmissionStep for DeliveryAdmission {
                 request.needs_approval = Some(is_changed && is_sensitive && !works_alone);
             }
             PipelineSecretSpec::KIND => {
-                let Some(mut secret) = typed::<PipelineSecretSpec>(new) else { return Ok(()) };
+                let Some(mut secret) = typed::<PipelineSecretSpec>(new) else {
+                    return Ok(());
+                };
                 // Secrets are the environment of the build, and a variable such as `LD_PRELOAD` runs code in it.
                 check_may_change(request, &app.require::<PipelineSpec>(request.name).await?)?;
                 encrypt_values(&pipeline_key(app, request.name)?, &mut secret.spec.secrets)?;
@@ -87,18 +95,27 @@ fn check_may_change(request: &AdmissionRequest<'_>, pipeline: &Pipeline) -> ApiR
 /// The releases that any instance runs or is about to.
 pub(crate) fn releases_in_use(app: &App) -> Vec<String> {
     let cache = app.cache();
-    let releases = cache
-        .applications
-        .values()
-        .flat_map(|it| it.status.revisions.iter().map(|it| &it.template.release).chain([&it.spec.release]));
-    releases.flatten().map(|release| release.name.clone()).collect()
+    let releases = cache.applications.values().flat_map(|it| {
+        it.status
+            .revisions
+            .iter()
+            .map(|it| &it.template.release)
+            .chain([&it.spec.release])
+    });
+    releases
+        .flatten()
+        .map(|release| release.name.clone())
+        .collect()
 }
 
 /// Returns whether any stage is outside the dev/test zone.
 async fn check_stages(app: &App, pipeline: &Pipeline) -> ApiResult<bool> {
     let mut reaches_production = false;
     for (index, stage) in pipeline.spec.stages.iter().enumerate() {
-        let existing = app.resources.get::<ApplicationSpec>(stage.application.as_str()).await?;
+        let existing = app
+            .resources
+            .get::<ApplicationSpec>(stage.application.as_str())
+            .await?;
         if existing.is_some_and(|it| it.spec.environment != stage.environment) {
             return Err(ApiError::invalid(format!(
                 "spec.stages[{index}].environment: must be that of {}",
@@ -132,17 +149,27 @@ async fn check_program(
     if before.as_ref() == Some(&new.spec.template()) {
         return Ok(());
     }
-    let needs_release =
-        matches!(before, Some(InstanceTemplate { release: Some(_), .. })) || app.policies.spec().production;
+    let needs_release = matches!(
+        before,
+        Some(InstanceTemplate {
+            release: Some(_),
+            ..
+        })
+    ) || app.policies.spec().production;
     let cause = if new.status.canary.is_some() {
         "a rollout is in progress; wait for it, or run `dujiang rollout undo`"
     } else if new.spec.release.is_some() {
         "only a rollout sets or changes a release; use `dujiang release promote`"
-    } else if needs_release && !has_certificate && is_production(app, new.spec.environment.as_deref()).await?
+    } else if needs_release
+        && !has_certificate
+        && is_production(app, new.spec.environment.as_deref()).await?
     {
         "outside the dev/test zone it runs only signed releases; use `dujiang release promote`"
     } else {
         return Ok(());
     };
-    Err(ApiError::new(Code::Rejected, format!("cannot change the program of {name}: {cause}")))
+    Err(ApiError::new(
+        Code::Rejected,
+        format!("cannot change the program of {name}: {cause}"),
+    ))
 }

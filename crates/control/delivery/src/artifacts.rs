@@ -43,7 +43,11 @@ pub struct ArtifactStore {
 impl ArtifactStore {
     /// The directory is created when it is first needed.
     pub fn new(dir: PathBuf, key: ReleaseKey) -> Self {
-        Self { dir, key, replacing: Mutex::default() }
+        Self {
+            dir,
+            key,
+            replacing: Mutex::default(),
+        }
     }
 
     fn layout(&self, digest: &str) -> Layout {
@@ -61,22 +65,34 @@ impl ArtifactStore {
         let moved = files::remove_dir(&layout.0)
             .and_then(|()| fs::rename(&staged.0, &layout.0))
             .and_then(|()| files::sync_dir(&self.dir));
-        moved.map(|()| layout).map_err(|error| format!("cannot store the release: {error}"))
+        moved
+            .map(|()| layout)
+            .map_err(|error| format!("cannot store the release: {error}"))
     }
 
     /// The verified package. A local copy that is missing or altered is replaced from the registry.
-    fn open(&self, release: &ReleaseSpec, remote: Option<&RegistrySpec>) -> Result<PathBuf, String> {
-        let image =
-            SignedImage { digest: release.digest.clone(), package_sha256: release.package_sha256.clone() };
+    fn open(
+        &self,
+        release: &ReleaseSpec,
+        remote: Option<&RegistrySpec>,
+    ) -> Result<PathBuf, String> {
+        let image = SignedImage {
+            digest: release.digest.clone(),
+            package_sha256: release.package_sha256.clone(),
+        };
         let verify_local = || self.layout(&release.digest).verify(&image, &self.key);
-        let (Err(_), Some(remote)) = (verify_local(), remote) else { return verify_local() };
+        let (Err(_), Some(remote)) = (verify_local(), remote) else {
+            return verify_local();
+        };
         let _guard = lock(&self.replacing);
         verify_local().or_else(|_| {
             let staging = self.staging()?;
             let staged = Layout(staging.path().join("layout"));
             registry::pull(&staged, remote, &release.pipeline, &release.digest)?;
             staged.verify(&image, &self.key)?;
-            Ok(self.install(&staged, &release.digest)?.blob(&image.package_sha256))
+            Ok(self
+                .install(&staged, &release.digest)?
+                .blob(&image.package_sha256))
         })
     }
 }
@@ -86,7 +102,11 @@ pub(crate) fn store(app: &App) -> Arc<ArtifactStore> {
 }
 
 async fn remote(app: &App) -> ApiResult<Option<RegistrySpec>> {
-    Ok(app.resources.get::<RegistrySpec>(REGISTRY_NAME).await?.map(|it| it.spec))
+    Ok(app
+        .resources
+        .get::<RegistrySpec>(REGISTRY_NAME)
+        .await?
+        .map(|it| it.spec))
 }
 
 /// Verifies a release's signature and digests, and returns the path of its package.
@@ -94,7 +114,10 @@ pub(crate) async fn open(app: &App, release: &ReleaseSpec) -> ApiResult<PathBuf>
     let (store, remote, release) = (store(app), remote(app).await?, release.clone());
     blocking(move || {
         store.open(&release, remote.as_ref()).map_err(|cause| {
-            format!("{} cannot be trusted: {cause}; build a new release", release.to_ref().name)
+            format!(
+                "{} cannot be trusted: {cause}; build a new release",
+                release.to_ref().name
+            )
         })
     })
     .await
@@ -111,21 +134,38 @@ pub(crate) async fn receive<E: std::error::Error>(
     app: &App,
     body: impl Stream<Item = Result<Bytes, E>>,
 ) -> ApiResult<TempDir> {
-    let (staging, mut body, mut size) = (store(app).staging().map_err(rejected)?, std::pin::pin!(body), 0);
-    let mut file =
-        tokio::fs::File::create(staging.path().join(PACKAGE_FILE)).await.map_err(ApiError::internal)?;
+    let (staging, mut body, mut size) = (
+        store(app).staging().map_err(rejected)?,
+        std::pin::pin!(body),
+        0,
+    );
+    let mut file = tokio::fs::File::create(staging.path().join(PACKAGE_FILE))
+        .await
+        .map_err(ApiError::internal)?;
     let incomplete = |cause: &dyn std::fmt::Display| {
-        ApiError::new(Code::RequestIncomplete, format!("the package did not arrive: {cause}"))
+        ApiError::new(
+            Code::RequestIncomplete,
+            format!("the package did not arrive: {cause}"),
+        )
     };
-    while let Some(chunk) = timeout(IDLE_TIMEOUT, body.next()).await.map_err(|error| incomplete(&error))? {
+    while let Some(chunk) = timeout(IDLE_TIMEOUT, body.next())
+        .await
+        .map_err(|error| incomplete(&error))?
+    {
         let chunk = chunk.map_err(|error| incomplete(&error))?;
         size += chunk.len() as u64;
         if size > PACKAGE_BYTES_MAX {
-            return Err(ApiError::new(Code::RequestTooLarge, "the package exceeds 1 GiB"));
+            return Err(ApiError::new(
+                Code::RequestTooLarge,
+                "the package exceeds 1 GiB",
+            ));
         }
         file.write_all(&chunk).await.map_err(ApiError::internal)?;
     }
-    file.flush().await.map_err(ApiError::internal).map(|()| staging)
+    file.flush()
+        .await
+        .map_err(ApiError::internal)
+        .map(|()| staging)
 }
 
 /// Checks a release's files and further subjects against the standards. Returns the findings that do not block it.
@@ -137,7 +177,10 @@ pub(crate) async fn check_standards(
 ) -> ApiResult<Vec<Finding>> {
     let (files, has_application) = (metadata.0.clone(), !subjects.is_empty());
     let own = blocking(move || Ok(subjects_of_files(&files, &options))).await?;
-    subjects.extend(own.into_iter().filter(|subject| !has_application || subject.kind != "Application"));
+    subjects.extend(
+        own.into_iter()
+            .filter(|subject| !has_application || subject.kind != "Application"),
+    );
     let mut findings = evaluate(rulebook(app).await?, subjects).await?.findings;
     reject_blocking(findings.iter().filter(|finding| finding.is_blocking()))?;
     findings.retain(|finding| finding.reaches(Enforcement::Warn));
@@ -157,26 +200,60 @@ pub(crate) async fn create(
     let (metadata, provenance, tests, components) = blocking(move || {
         let metadata = read_metadata(&path)?;
         metadata.project().and(metadata.migrations())?;
-        Ok((metadata.clone(), metadata.provenance()?, metadata.tests()?, metadata.components()?))
+        Ok((
+            metadata.clone(),
+            metadata.provenance()?,
+            metadata.tests()?,
+            metadata.components()?,
+        ))
     })
     .await?;
     if tests.failed > 0 {
-        return Err(rejected(format!("{} tests failed; a release needs all to pass", tests.failed)));
+        return Err(rejected(format!(
+            "{} tests failed; a release needs all to pass",
+            tests.failed
+        )));
     }
-    let environment =
-        app.require::<PipelineSpec>(pipeline).await?.spec.stages.pop().and_then(|stage| stage.environment);
-    let options = SourceOptions { name: Some(pipeline.to_owned()), environment, ..SourceOptions::default() };
-    let findings = check_standards(app, &metadata, options, Vec::new()).await?.len();
-    let (store, remote, pipeline, created_by) =
-        (store(app), remote(app).await?, pipeline.to_owned(), created_by.to_owned());
+    let environment = app
+        .require::<PipelineSpec>(pipeline)
+        .await?
+        .spec
+        .stages
+        .pop()
+        .and_then(|stage| stage.environment);
+    let options = SourceOptions {
+        name: Some(pipeline.to_owned()),
+        environment,
+        ..SourceOptions::default()
+    };
+    let findings = check_standards(app, &metadata, options, Vec::new())
+        .await?
+        .len();
+    let (store, remote, pipeline, created_by) = (
+        store(app),
+        remote(app).await?,
+        pipeline.to_owned(),
+        created_by.to_owned(),
+    );
     blocking(move || {
-        let (staged, creator) =
-            (Layout(staging.path().join("layout")), format!("{created_by} at {}", Timestamp::now()));
-        let SignedImage { digest, package_sha256 } =
-            staged.create(&package, (&pipeline, &creator), &provenance, &store.key)?;
-        remote.iter().try_for_each(|remote| registry::push(&staged, remote, &pipeline, &digest))?;
-        let local = format!("oci:{}:release", store.install(&staged, &digest)?.0.display());
-        let reference = remote.map_or(local, |remote| registry::reference(&remote, &pipeline, &digest));
+        let (staged, creator) = (
+            Layout(staging.path().join("layout")),
+            format!("{created_by} at {}", Timestamp::now()),
+        );
+        let SignedImage {
+            digest,
+            package_sha256,
+        } = staged.create(&package, (&pipeline, &creator), &provenance, &store.key)?;
+        remote
+            .iter()
+            .try_for_each(|remote| registry::push(&staged, remote, &pipeline, &digest))?;
+        let local = format!(
+            "oci:{}:release",
+            store.install(&staged, &digest)?.0.display()
+        );
+        let reference = remote.map_or(local, |remote| {
+            registry::reference(&remote, &pipeline, &digest)
+        });
         Ok(ReleaseSpec {
             pipeline,
             number: 0,
@@ -196,15 +273,26 @@ pub(crate) async fn create(
 
 /// Gives a release the pipeline's next number. Returns its name, and the transaction that stores it.
 pub(crate) async fn number(app: &App, mut release: ReleaseSpec) -> ApiResult<(String, Txn)> {
-    let (mut pipeline, mut txn) = (app.require::<PipelineSpec>(&release.pipeline).await?, Txn::new());
+    let (mut pipeline, mut txn) = (
+        app.require::<PipelineSpec>(&release.pipeline).await?,
+        Txn::new(),
+    );
     release.number = pipeline.status.releases + 1;
     // Releases outlast a deleted pipeline of the same name while they run.
-    while app.store().get(&ReleaseSpec::key(&release.to_ref().name)).await?.is_some() {
+    while app
+        .store()
+        .get(&ReleaseSpec::key(&release.to_ref().name))
+        .await?
+        .is_some()
+    {
         release.number += 1;
     }
     pipeline.status.releases = release.number;
     let mut object = admission::new_object(&release.to_ref().name, release);
-    object.metadata.labels.insert("pipeline".to_owned(), object.spec.pipeline.clone());
+    object
+        .metadata
+        .labels
+        .insert("pipeline".to_owned(), object.spec.pipeline.clone());
     txn.save(&object)?;
     txn.save(&pipeline)?;
     Ok((object.metadata.name, txn))
@@ -214,7 +302,10 @@ pub(crate) async fn number(app: &App, mut release: ReleaseSpec) -> ApiResult<(St
 pub(crate) async fn retain(app: &App, digests: Vec<String>) -> ApiResult<()> {
     let store = store(app);
     blocking(move || {
-        let kept: BTreeSet<PathBuf> = digests.iter().map(|digest| store.layout(digest).0).collect();
+        let kept: BTreeSet<PathBuf> = digests
+            .iter()
+            .map(|digest| store.layout(digest).0)
+            .collect();
         let is_old = |entry: &fs::DirEntry| {
             entry
                 .metadata()
@@ -226,7 +317,9 @@ pub(crate) async fn retain(app: &App, digests: Vec<String>) -> ApiResult<()> {
             .flatten()
             .flatten()
             .filter(|entry| !kept.contains(&entry.path()) && is_old(entry));
-        orphans.try_for_each(|entry| files::remove_dir(&entry.path())).map_err(|error| error.to_string())
+        orphans
+            .try_for_each(|entry| files::remove_dir(&entry.path()))
+            .map_err(|error| error.to_string())
     })
     .await
 }
@@ -235,15 +328,21 @@ pub(crate) async fn retain(app: &App, digests: Vec<String>) -> ApiResult<()> {
 pub(crate) async fn running_subjects(app: App) -> ApiResult<Vec<Subject>> {
     let mut subjects = Vec::new();
     for application in app.cache().applications.values() {
-        let (Some(release), spec) = (&application.spec.release, &application.spec) else { continue };
+        let (Some(release), spec) = (&application.spec.release, &application.spec) else {
+            continue;
+        };
         let read = async {
             metadata(&app, &app.require::<ReleaseSpec>(&release.name).await?.spec)
                 .await?
                 .sbom()
                 .map_err(rejected)
         };
-        let (team, zone) =
-            team_and_zone(&app, spec.environment.as_deref().unwrap_or_default(), spec.owner.clone()).await?;
+        let (team, zone) = team_and_zone(
+            &app,
+            spec.environment.as_deref().unwrap_or_default(),
+            spec.owner.clone(),
+        )
+        .await?;
         let name = dujiang_release::release::pipeline_of(&release.name).to_owned();
         let options = SourceOptions {
             name: Some(name.clone()),
@@ -253,7 +352,9 @@ pub(crate) async fn running_subjects(app: App) -> ApiResult<Vec<Subject>> {
         };
         let mut own = match read.await {
             Ok((file, text)) => {
-                let files = [(format!("{}/{file}", release.name), text)].into_iter().collect();
+                let files = [(format!("{}/{file}", release.name), text)]
+                    .into_iter()
+                    .collect();
                 blocking(move || Ok(subjects_of_files(&files, &options))).await?
             }
             Err(error) => vec![Subject::unreadable("Release", &name, error.0.detail)],

@@ -36,8 +36,11 @@ const BATCH: usize = 32;
 pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
     let (mut mirror, _) = Mirror::open(&app, &[PipelineSpec::PLURAL, ReleaseSpec::PLURAL]).await?;
     let (mut pipelines, mut has_changed, mut pruned_at) = (Vec::new(), true, Instant::now());
-    let (mut recorded, mut tasks, mut polls) =
-        (BTreeSet::<OperationId>::new(), JoinSet::new(), BTreeMap::<String, (Instant, AbortHandle)>::new());
+    let (mut recorded, mut tasks, mut polls) = (
+        BTreeSet::<OperationId>::new(),
+        JoinSet::new(),
+        BTreeMap::<String, (Instant, AbortHandle)>::new(),
+    );
     loop {
         if has_changed {
             pipelines = app.resources.list::<PipelineSpec>().await?;
@@ -53,15 +56,17 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
             .iter()
             .filter_map(|it| Some((it.metadata.name.clone(), it.spec.source.as_ref()?.poll_s?)))
         {
-            if polls
-                .get(&name)
-                .is_none_or(|(at, task)| task.is_finished() && at.elapsed().as_secs() >= seconds.into())
-            {
+            if polls.get(&name).is_none_or(|(at, task)| {
+                task.is_finished() && at.elapsed().as_secs() >= seconds.into()
+            }) {
                 let (app, pipeline) = (app.clone(), name.clone());
                 // A failure is in the pipeline's status.
                 polls.insert(
                     name,
-                    (Instant::now(), tasks.spawn(async move { drop(source::poll(&app, &pipeline).await) })),
+                    (
+                        Instant::now(),
+                        tasks.spawn(async move { drop(source::poll(&app, &pipeline).await) }),
+                    ),
                 );
             }
         }
@@ -84,17 +89,37 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
             pruned_at = Instant::now();
             prune(&app, &pipelines).await?;
         }
-        has_changed = tokio::time::timeout(INTERVAL, mirror.next()).await.ok().transpose()?.is_some();
+        has_changed = tokio::time::timeout(INTERVAL, mirror.next())
+            .await
+            .ok()
+            .transpose()?
+            .is_some();
     }
 }
 
 /// Starts the rollout of the newest eligible release in each automatic stage, and marks those that it passes over.
-async fn promote_automatically(app: &App, mut pipeline: Pipeline, releases: &[Release]) -> ApiResult<()> {
+async fn promote_automatically(
+    app: &App,
+    mut pipeline: Pipeline,
+    releases: &[Release],
+) -> ApiResult<()> {
     let mut txn = Txn::new();
-    for (index, stage) in pipeline.spec.stages.iter().enumerate().filter(|(_, stage)| stage.automatic) {
+    for (index, stage) in pipeline
+        .spec
+        .stages
+        .iter()
+        .enumerate()
+        .filter(|(_, stage)| stage.automatic)
+    {
         let (previous, state) = (
-            index.checked_sub(1).map(|index| &pipeline.spec.stages[index].name),
-            pipeline.status.stages.entry(stage.name.clone()).or_default(),
+            index
+                .checked_sub(1)
+                .map(|index| &pipeline.spec.stages[index].name),
+            pipeline
+                .status
+                .stages
+                .entry(stage.name.clone())
+                .or_default(),
         );
         let is_eligible = |it: &&Release| {
             it.spec.pipeline == pipeline.metadata.name
@@ -103,10 +128,14 @@ async fn promote_automatically(app: &App, mut pipeline: Pipeline, releases: &[Re
         };
         let mut eligible: Vec<&Release> = releases.iter().filter(is_eligible).collect();
         eligible.sort_by_key(|release| release.spec.number);
-        let Some(newest) = eligible.pop().filter(|_| state.held_by.is_none()) else { continue };
+        let Some(newest) = eligible.pop().filter(|_| state.held_by.is_none()) else {
+            continue;
+        };
         state.considered = newest.spec.number;
-        let spec =
-            OperationSpec::new(&Promote { release: newest.name().to_owned(), stage: stage.name.clone() });
+        let spec = OperationSpec::new(&Promote {
+            release: newest.name().to_owned(),
+            stage: stage.name.clone(),
+        });
         txn.save(&controller_operation(
             spec,
             &format!("promote {} to {} automatically", newest.name(), stage.name),
@@ -120,7 +149,11 @@ async fn promote_automatically(app: &App, mut pipeline: Pipeline, releases: &[Re
         {
             skipped.status.stages.insert(
                 stage.name.clone(),
-                StageRecord { outcome: StageOutcome::Superseded, operation: None, at: Timestamp::now() },
+                StageRecord {
+                    outcome: StageOutcome::Superseded,
+                    operation: None,
+                    at: Timestamp::now(),
+                },
             );
             txn.save(&skipped)?;
         }
@@ -135,7 +168,11 @@ async fn promote_automatically(app: &App, mut pipeline: Pipeline, releases: &[Re
 }
 
 fn last_reason(operation: &Operation) -> &str {
-    operation.status.events.last().map_or("", |event| &event.reason)
+    operation
+        .status
+        .events
+        .last()
+        .map_or("", |event| &event.reason)
 }
 
 /// Reports a run's outcome to the Git server, and stops its runner if it was cancelled.
@@ -144,7 +181,14 @@ async fn conclude_run(app: App, run: Operation) {
     let is_failed = run.status.state == OperationState::Failed;
     if is_failed && !host.is_empty() {
         // An unreachable host's runner ends with its steps' timeouts.
-        let _ = source::send(&app, &host, Method::DELETE, &format!("{pipeline}/{}", run.name()), None).await;
+        let _ = source::send(
+            &app,
+            &host,
+            Method::DELETE,
+            &format!("{pipeline}/{}", run.name()),
+            None,
+        )
+        .await;
     }
     source::report_status(
         &app,
@@ -163,14 +207,19 @@ async fn record_failure(app: &App, operation: &Operation) -> ApiResult<()> {
         .events
         .last()
         .filter(|event| event.name == "failed" && !operation.spec.is::<RollBackRelease>());
-    let Some((Promote { release, stage }, failure)) = rollout_of(&operation.spec).zip(failure) else {
+    let Some((Promote { release, stage }, failure)) = rollout_of(&operation.spec).zip(failure)
+    else {
         return Ok(());
     };
     let (pipeline, stored) = (
-        app.resources.get::<PipelineSpec>(pipeline_of(&release)).await?,
+        app.resources
+            .get::<PipelineSpec>(pipeline_of(&release))
+            .await?,
         app.resources.get::<ReleaseSpec>(&release).await?,
     );
-    let Some((mut pipeline, mut stored)) = pipeline.zip(stored) else { return Ok(()) };
+    let Some((mut pipeline, mut stored)) = pipeline.zip(stored) else {
+        return Ok(());
+    };
     if stored
         .status
         .stages
@@ -179,13 +228,23 @@ async fn record_failure(app: &App, operation: &Operation) -> ApiResult<()> {
     {
         return Ok(());
     }
-    let outcome =
-        if failure.reason.starts_with(SUPERSEDED) { StageOutcome::Superseded } else { StageOutcome::Failed };
+    let outcome = if failure.reason.starts_with(SUPERSEDED) {
+        StageOutcome::Superseded
+    } else {
+        StageOutcome::Failed
+    };
     let (exposed, mut txn) = (
-        result_of::<RolloutProgress>(operation).steps.into_iter().find(|step| step.canary.requests() > 0),
+        result_of::<RolloutProgress>(operation)
+            .steps
+            .into_iter()
+            .find(|step| step.canary.requests() > 0),
         Txn::new(),
     );
-    let is_last = pipeline.spec.stages.last().is_some_and(|last| last.name == stage);
+    let is_last = pipeline
+        .spec
+        .stages
+        .last()
+        .is_some_and(|last| last.name == stage);
     if let Some(step) = exposed.filter(|_| is_last && outcome == StageOutcome::Failed) {
         let (at, deployments) = (step.started_at, &mut pipeline.status.deployments);
         deployments.push(Deployment {
@@ -197,10 +256,14 @@ async fn record_failure(app: &App, operation: &Operation) -> ApiResult<()> {
         deployments.drain(..deployments.len().saturating_sub(DEPLOYMENTS_MAX));
         txn.save(&pipeline)?;
     }
-    stored
-        .status
-        .stages
-        .insert(stage, StageRecord { outcome, operation: Some(operation.name().to_owned()), at: failure.at });
+    stored.status.stages.insert(
+        stage,
+        StageRecord {
+            outcome,
+            operation: Some(operation.name().to_owned()),
+            at: failure.at,
+        },
+    );
     txn.save(&stored)?;
     app.commit(txn).await.map(drop)
 }
@@ -209,47 +272,70 @@ async fn record_failure(app: &App, operation: &Operation) -> ApiResult<()> {
 fn publish_metrics(app: &App, pipelines: &[Pipeline]) {
     type Field = fn(&DeliveryMetrics) -> Option<f64>;
     let gauges: [(&str, &str, Field); 4] = [
-        ("delivery_deployments", "Final rollouts to the last stage in 30 days", |it| {
-            Some(it.deployments as f64)
-        }),
-        ("delivery_lead_time_seconds", "Median time from commit to final rollout", |it| {
-            Some(it.lead_time_s? as f64)
-        }),
-        ("delivery_change_failure_ratio", "Share of the changes that were rolled back", |it| {
-            Some(it.failure_percent? as f64 / 100.0)
-        }),
-        ("delivery_recovery_seconds", "Median time until a failed change was rolled back", |it| {
-            Some(it.recovery_s? as f64)
-        }),
+        (
+            "delivery_deployments",
+            "Final rollouts to the last stage in 30 days",
+            |it| Some(it.deployments as f64),
+        ),
+        (
+            "delivery_lead_time_seconds",
+            "Median time from commit to final rollout",
+            |it| Some(it.lead_time_s? as f64),
+        ),
+        (
+            "delivery_change_failure_ratio",
+            "Share of the changes that were rolled back",
+            |it| Some(it.failure_percent? as f64 / 100.0),
+        ),
+        (
+            "delivery_recovery_seconds",
+            "Median time until a failed change was rolled back",
+            |it| Some(it.recovery_s? as f64),
+        ),
     ];
     for (name, help, field) in gauges {
         let sample = |it: &Pipeline| {
             Some((
                 vec![("pipeline", it.name().to_owned())],
-                field(&DeliveryMetrics::of(&it.status.deployments, Timestamp::now()))?,
+                field(&DeliveryMetrics::of(
+                    &it.status.deployments,
+                    Timestamp::now(),
+                ))?,
             ))
         };
-        app.metrics.set_gauge(name, help, pipelines.iter().filter_map(sample).collect());
+        app.metrics
+            .set_gauge(name, help, pipelines.iter().filter_map(sample).collect());
     }
 }
 
 async fn prune(app: &App, pipelines: &[Pipeline]) -> ApiResult<()> {
     let (mut needed, mut digests) = (releases_in_use(app), Vec::new());
     needed.extend(
-        pipelines.iter().flat_map(|it| it.status.stages.values()).filter_map(|stage| stage.previous.clone()),
+        pipelines
+            .iter()
+            .flat_map(|it| it.status.stages.values())
+            .filter_map(|stage| stage.previous.clone()),
     );
     needed.extend(
-        app.cache().operations.values().filter_map(|operation| Some(rollout_of(&operation.spec)?.release)),
+        app.cache()
+            .operations
+            .values()
+            .filter_map(|operation| Some(rollout_of(&operation.spec)?.release)),
     );
     for release in app.resources.list::<ReleaseSpec>().await? {
         let is_recent = pipelines.iter().any(|it| {
-            it.name() == release.spec.pipeline && it.status.releases < release.spec.number + RETAINED
+            it.name() == release.spec.pipeline
+                && it.status.releases < release.spec.number + RETAINED
         });
         if is_recent || needed.contains(&release.metadata.name) {
             digests.push(release.spec.digest);
         } else {
-            app.commit(Txn::new().check(release.key(), release.metadata.revision).delete(release.key()))
-                .await?;
+            app.commit(
+                Txn::new()
+                    .check(release.key(), release.metadata.revision)
+                    .delete(release.key()),
+            )
+            .await?;
         }
     }
     artifacts::retain(app, digests).await

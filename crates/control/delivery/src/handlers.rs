@@ -65,16 +65,23 @@ async fn receive_webhook(
     let (parts, content) = request.into_parts();
     let (content, secret) = (
         body::read(content).await?,
-        source::secrets(&app, &name).await.ok().and_then(|mut all| all.remove(WEBHOOK_SECRET)),
+        source::secrets(&app, &name)
+            .await
+            .ok()
+            .and_then(|mut all| all.remove(WEBHOOK_SECRET)),
     );
-    let signature = parts
-        .headers
-        .get(SIGNATURE_HEADER)
-        .and_then(|value| HEXLOWER_PERMISSIVE.decode(value.as_bytes().strip_prefix(b"sha256=")?).ok());
+    let signature = parts.headers.get(SIGNATURE_HEADER).and_then(|value| {
+        HEXLOWER_PERMISSIVE
+            .decode(value.as_bytes().strip_prefix(b"sha256=")?)
+            .ok()
+    });
     let key = secret
         .filter(|secret| !secret.0.is_empty())
         .map(|secret| hmac::Key::new(hmac::HMAC_SHA256, secret.0.as_bytes()));
-    if key.zip(signature).is_none_or(|(key, signature)| hmac::verify(&key, &content, &signature).is_err()) {
+    if key
+        .zip(signature)
+        .is_none_or(|(key, signature)| hmac::verify(&key, &content, &signature).is_err())
+    {
         return Err(ApiError::new(
             Code::Forbidden,
             format!(
@@ -105,15 +112,22 @@ async fn upload_release(
     app.require::<PipelineSpec>(&name).await?;
     let _permit = UPLOADS.try_acquire().map_err(|_| busy())?;
     let staging = artifacts::receive(&app, body.into_data_stream()).await?;
-    let release = artifacts::create(&app, &name, staging, &caller.name, caller.has_certificate()).await?;
+    let release =
+        artifacts::create(&app, &name, staging, &caller.name, caller.has_certificate()).await?;
     let name = retry_conflicts(|| async {
         let (name, txn) = artifacts::number(&app, release.clone()).await?;
         app.commit(txn).await.map(|_| name)
     });
-    Ok((StatusCode::CREATED, Json(app.require::<ReleaseSpec>(&name.await?).await?)).into_response())
+    Ok((
+        StatusCode::CREATED,
+        Json(app.require::<ReleaseSpec>(&name.await?).await?),
+    )
+        .into_response())
 }
 
-async fn retry_conflicts<T, F: Future<Output = ApiResult<T>>>(attempt: impl Fn() -> F) -> ApiResult<T> {
+async fn retry_conflicts<T, F: Future<Output = ApiResult<T>>>(
+    attempt: impl Fn() -> F,
+) -> ApiResult<T> {
     for _ in 1..ATTEMPTS {
         match attempt().await {
             Err(error) if error.0.code == Code::RevisionConflict => {}
@@ -128,7 +142,9 @@ async fn retry_conflicts<T, F: Future<Output = ApiResult<T>>>(attempt: impl Fn()
     responses((status = 200, body = String, content_type = "application/octet-stream")))]
 async fn download_release(State(app): State<App>, Path(name): Path<String>) -> ApiResult<Response> {
     let package = artifacts::open(&app, &app.require::<ReleaseSpec>(&name).await?.spec).await?;
-    let file = tokio::fs::File::open(package).await.map_err(ApiError::internal)?;
+    let file = tokio::fs::File::open(package)
+        .await
+        .map_err(ApiError::internal)?;
     Ok((
         [("content-type", "application/octet-stream")],
         Body::from_stream(ReaderStream::with_capacity(file, CHUNK_BYTES)),
@@ -147,7 +163,9 @@ async fn own_operation(app: &App, pipeline: &str, name: &str) -> ApiResult<Opera
     let operation = app.require::<OperationSpec>(name).await?;
     let is_own = operation.spec.target.name == pipeline
         && (operation.spec.is::<RunPipeline>() || rollout_of(&operation.spec).is_some());
-    Some(operation).filter(|_| is_own).ok_or_else(|| ApiError::not_found(OperationSpec::KIND, name))
+    Some(operation)
+        .filter(|_| is_own)
+        .ok_or_else(|| ApiError::not_found(OperationSpec::KIND, name))
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -166,14 +184,30 @@ async fn get_run_log(
     Path((name, id)): Path<(String, String)>,
     Query(range): Query<LogRange>,
 ) -> ApiResult<Json<BuildLog>> {
-    let (BuildProgress { host, .. }, offset) =
-        (result_of(&own_operation(&app, &name, &id).await?), range.offset.unwrap_or_default());
+    let (BuildProgress { host, .. }, offset) = (
+        result_of(&own_operation(&app, &name, &id).await?),
+        range.offset.unwrap_or_default(),
+    );
     if host.is_empty() {
-        return Ok(Json(BuildLog { text: String::new(), next: offset }));
+        return Ok(Json(BuildLog {
+            text: String::new(),
+            next: offset,
+        }));
     }
-    let log = source::call(&app, &host, Method::GET, &format!("{name}/{id}/log/{offset}"), None).await;
-    log.map(Json)
-        .map_err(|cause| ApiError::new(Code::EngineFailed, format!("cannot read the log on {host}: {cause}")))
+    let log = source::call(
+        &app,
+        &host,
+        Method::GET,
+        &format!("{name}/{id}/log/{offset}"),
+        None,
+    )
+    .await;
+    log.map(Json).map_err(|cause| {
+        ApiError::new(
+            Code::EngineFailed,
+            format!("cannot read the log on {host}: {cause}"),
+        )
+    })
 }
 
 /// What to do with a run or a rollout.

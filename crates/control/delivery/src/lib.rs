@@ -19,7 +19,9 @@ use dujiang_apiserver::Extensions;
 /// Adds the service, and the compliance service on which it depends, to an API server that has the cloud's kinds.
 pub fn register(extensions: &mut Extensions, store: ArtifactStore) {
     dujiang_release::register(&mut extensions.kinds);
-    extensions.admission.push(Box::new(admission::DeliveryAdmission));
+    extensions
+        .admission
+        .push(Box::new(admission::DeliveryAdmission));
     dujiang_compliance::register(extensions, |app| Box::pin(artifacts::running_subjects(app)));
     handlers::routes(&mut extensions.routes);
     workflows::register(&mut extensions.workflows);

@@ -18,13 +18,23 @@ pub(crate) struct Grants<'a> {
 
 impl Grants<'_> {
     /// Rejects the application's next spec unless everything that it adds to `old` is granted.
-    pub(crate) fn check(&self, new: &ApplicationSpec, old: Option<&ApplicationSpec>) -> ApiResult<()> {
+    pub(crate) fn check(
+        &self,
+        new: &ApplicationSpec,
+        old: Option<&ApplicationSpec>,
+    ) -> ApiResult<()> {
         let stage = &self.stage.name;
 
         // A hostname without an owner is not unused: it reaches the applications that share the default host.
-        let allowed = self.stage.hostnames.as_ref().or(old.map(|old| &old.hostnames));
-        if let Some(hostname) =
-            new.hostnames.iter().find(|name| allowed.is_none_or(|allowed| !allowed.contains(name)))
+        let allowed = self
+            .stage
+            .hostnames
+            .as_ref()
+            .or(old.map(|old| &old.hostnames));
+        if let Some(hostname) = new
+            .hostnames
+            .iter()
+            .find(|name| allowed.is_none_or(|allowed| !allowed.contains(name)))
         {
             return Err(rejected(format!(
                 "a release cannot claim the hostname {hostname}; list it in the `hostnames` of the stage {stage}"
@@ -57,10 +67,16 @@ impl Grants<'_> {
         let granted = &self.stage.privileges;
         match privilege {
             Privilege::Sdk => (!granted.sdk).then(|| "`privileges.sdk`".to_owned()),
-            Privilege::Unisolated => (!self.allow_unisolated).then(|| "`allow_unisolated`".to_owned()),
+            Privilege::Unisolated => {
+                (!self.allow_unisolated).then(|| "`allow_unisolated`".to_owned())
+            }
             Privilege::SharedRoutes => {
-                let is_granted =
-                    |prefix: &str| granted.shared_prefixes.iter().any(|outer| prefix.starts_with(outer));
+                let is_granted = |prefix: &str| {
+                    granted
+                        .shared_prefixes
+                        .iter()
+                        .any(|outer| prefix.starts_with(outer))
+                };
                 let route = new.routes.iter().find(|route| !is_granted(&route.prefix))?;
                 Some(format!("{} in `privileges.shared_prefixes`", route.prefix))
             }
@@ -88,18 +104,35 @@ mod tests {
             (&plain, &sdk, "", Some("privileges.sdk")),
             (&plain, &sdk, "allow_unisolated", Some("privileges.sdk")),
             (&json!({"privileges": sdk}), &sdk, "", None),
-            (&json!({"privileges": sdk}), &sdk, "untrusted", Some("operator certificate")),
-            (&json!({"privileges": sdk, "environment": "a-b-c"}), &sdk, "", Some("environment")),
+            (
+                &json!({"privileges": sdk}),
+                &sdk,
+                "untrusted",
+                Some("operator certificate"),
+            ),
+            (
+                &json!({"privileges": sdk, "environment": "a-b-c"}),
+                &sdk,
+                "",
+                Some("environment"),
+            ),
             (&plain, &plain, "rootless", Some("allow_unisolated")),
             (&plain, &plain, "rootless allow_unisolated", None),
             (&plain, &named, "", Some("hostname pay.example")),
             (&named, &named, "", None),
             (&plain, &shared("/v1/orders/0"), "", Some("hostname *")),
-            (&sharing, &shared("/v1/orders/0"), "", Some("shared_prefixes")),
+            (
+                &sharing,
+                &shared("/v1/orders/0"),
+                "",
+                Some("shared_prefixes"),
+            ),
             (&sharing, &shared("/shop/cart/"), "", None),
         ] {
-            let stage =
-                with_fields(json!({"name": "first", "application": "shop"}), stage.as_object().unwrap());
+            let stage = with_fields(
+                json!({"name": "first", "application": "shop"}),
+                stage.as_object().unwrap(),
+            );
             let mut spec = with_fields(initial_spec(9_000, &[]), project.as_object().unwrap());
             spec["command"] = json!("run.sh");
             let grants = Grants {
@@ -109,11 +142,20 @@ mod tests {
                 has_isolation: !circumstances.contains("rootless"),
             };
 
-            let detail = grants.check(&from_value(spec).unwrap(), None).err().map(|error| error.0.detail);
+            let detail = grants
+                .check(&from_value(spec).unwrap(), None)
+                .err()
+                .map(|error| error.0.detail);
 
-            assert_eq!(detail.is_some(), refusal.is_some(), "{project} {circumstances}: {detail:?}");
+            assert_eq!(
+                detail.is_some(),
+                refusal.is_some(),
+                "{project} {circumstances}: {detail:?}"
+            );
             assert!(
-                detail.unwrap_or_default().contains(refusal.unwrap_or_default()),
+                detail
+                    .unwrap_or_default()
+                    .contains(refusal.unwrap_or_default()),
                 "{project} {circumstances}"
             );
         }

@@ -29,38 +29,54 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 pub(crate) async fn secrets(app: &App, pipeline: &str) -> ApiResult<BTreeMap<String, Secret>> {
-    let stored =
-        app.resources.get::<PipelineSecretSpec>(pipeline).await?.map(|it| it.spec).unwrap_or_default();
+    let stored = app
+        .resources
+        .get::<PipelineSecretSpec>(pipeline)
+        .await?
+        .map(|it| it.spec)
+        .unwrap_or_default();
     Ok(pipeline_key(app, pipeline)?.decrypt_all(&stored.secrets))
 }
 
 /// The repository, if agents may run its code.
 pub(crate) async fn repository(app: &App, pipeline: &Pipeline) -> ApiResult<Repository> {
     let name = pipeline.name();
-    let source = pipeline
-        .spec
-        .source
-        .clone()
-        .ok_or_else(|| rejected(format!("{name} has no source; use `dujiang release create`")))?;
+    let source = pipeline.spec.source.clone().ok_or_else(|| {
+        rejected(format!(
+            "{name} has no source; use `dujiang release create`"
+        ))
+    })?;
     if !has_isolation() && !pipeline.spec.allow_unisolated {
         return Err(rejected(format!(
             "the agents are not root, so the steps of {name} would run as the platform's user; an operator can set `allow_unisolated: true`"
         )));
     }
-    Ok(Repository { pipeline: name.to_owned(), source, token: secrets(app, name).await?.remove(GIT_TOKEN) })
+    Ok(Repository {
+        pipeline: name.to_owned(),
+        source,
+        token: secrets(app, name).await?.remove(GIT_TOKEN),
+    })
 }
 
 /// A reporting host for a pipeline's runs, and the same one each time, which has its cache. Hosts with the label
 /// `zone=dev-test` are the only ones used if there are any.
 pub(crate) fn build_host(app: &App, pipeline: &str) -> ApiResult<HostId> {
-    let (cache, is_reserved) =
-        (app.cache(), |host: &Host| host.metadata.labels.get("zone").is_some_and(|zone| zone == DEV_TEST));
+    let (cache, is_reserved) = (app.cache(), |host: &Host| {
+        host.metadata
+            .labels
+            .get("zone")
+            .is_some_and(|zone| zone == DEV_TEST)
+    });
     let has_reserved = cache.hosts.values().any(is_reserved);
     let hosts = cache.hosts.iter().filter(|(id, host)| {
-        is_reserved(host) == has_reserved && host.status.phase.accepts_clients() && app.is_reporting(id)
+        is_reserved(host) == has_reserved
+            && host.status.phase.accepts_clients()
+            && app.is_reporting(id)
     });
     let rank = |id: &HostId| {
-        ring::digest::digest(&ring::digest::SHA256, format!("{pipeline}/{id}").as_bytes()).as_ref().to_vec()
+        ring::digest::digest(&ring::digest::SHA256, format!("{pipeline}/{id}").as_bytes())
+            .as_ref()
+            .to_vec()
     };
     hosts
         .map(|(id, _)| id.clone())
@@ -76,7 +92,10 @@ pub(crate) async fn send(
     path: &str,
     body: Option<&Value>,
 ) -> Result<reqwest::Response, String> {
-    let spec = host.parse().ok().and_then(|id: HostId| Some(app.cache().hosts.get(&id)?.spec.clone()));
+    let spec = host
+        .parse()
+        .ok()
+        .and_then(|id: HostId| Some(app.cache().hosts.get(&id)?.spec.clone()));
     proxy::to_agent(
         app,
         &spec.ok_or_else(|| format!("{host} was removed"))?,
@@ -95,13 +114,28 @@ pub(crate) async fn call<T: DeserializeOwned>(
     path: &str,
     body: Option<&Value>,
 ) -> Result<T, String> {
-    send(app, host, method, path, body).await?.json().await.map_err(|error| chain(&error))
+    send(app, host, method, path, body)
+        .await?
+        .json()
+        .await
+        .map_err(|error| chain(&error))
 }
 
 /// The commit at the head of the pipeline's branch.
 pub(crate) async fn resolve(app: &App, pipeline: &Pipeline) -> ApiResult<String> {
-    let (repository, host) = (json!(repository(app, pipeline).await?), build_host(app, pipeline.name())?);
-    call(app, host.as_str(), Method::POST, pipeline.name(), Some(&repository)).await.map_err(rejected)
+    let (repository, host) = (
+        json!(repository(app, pipeline).await?),
+        build_host(app, pipeline.name())?,
+    );
+    call(
+        app,
+        host.as_str(),
+        Method::POST,
+        pipeline.name(),
+        Some(&repository),
+    )
+    .await
+    .map_err(rejected)
 }
 
 /// Fails if the pipeline has too many unfinished runs.
@@ -115,27 +149,35 @@ pub(crate) fn check_queue(app: &App, pipeline: &str) -> ApiResult<()> {
     if queued < QUEUED_RUNS_MAX {
         Ok(())
     } else {
-        Err(rejected(format!("{pipeline} has {queued} unfinished runs; wait for them, or cancel some")))
+        Err(rejected(format!(
+            "{pipeline} has {queued} unfinished runs; wait for them, or cancel some"
+        )))
     }
 }
 
 /// Starts a run if the branch has a new head, and records any failure in the pipeline's status. Returns the run's name.
 pub(crate) async fn poll(app: &App, name: &str) -> ApiResult<Option<String>> {
     let seen = app.require::<PipelineSpec>(name).await?;
-    let head = resolve(app, &seen).await.and_then(|commit| check_queue(app, name).map(|()| commit));
+    let head = resolve(app, &seen)
+        .await
+        .and_then(|commit| check_queue(app, name).map(|()| commit));
     let _lock = app.write_lock.lock().await;
-    let (mut pipeline, mut txn, mut run) = (app.require::<PipelineSpec>(name).await?, Txn::new(), None);
+    let (mut pipeline, mut txn, mut run) =
+        (app.require::<PipelineSpec>(name).await?, Txn::new(), None);
     let before = pipeline.status.clone();
     pipeline.status.poll_error = head.as_ref().err().map(|error| error.0.detail.clone());
-    if let Some(commit) = head
-        .as_ref()
-        .ok()
-        .filter(|commit| before.commit.as_ref() != Some(commit) && pipeline.spec.source == seen.spec.source)
-    {
+    if let Some(commit) = head.as_ref().ok().filter(|commit| {
+        before.commit.as_ref() != Some(commit) && pipeline.spec.source == seen.spec.source
+    }) {
         pipeline.status.commit = Some(commit.clone());
-        let spec =
-            OperationSpec::new(&RunPipeline { pipeline: name.to_owned(), commit: Some(commit.clone()) });
-        txn.save(run.insert(controller_operation(spec, &format!("build the new commit {commit:.12}"))))?;
+        let spec = OperationSpec::new(&RunPipeline {
+            pipeline: name.to_owned(),
+            commit: Some(commit.clone()),
+        });
+        txn.save(run.insert(controller_operation(
+            spec,
+            &format!("build the new commit {commit:.12}"),
+        )))?;
     }
     if pipeline.status != before {
         txn.save(&pipeline)?;
@@ -145,10 +187,19 @@ pub(crate) async fn poll(app: &App, name: &str) -> ApiResult<Option<String>> {
 }
 
 /// Posts a commit status in the format of Gitea and GitHub. `state` is `pending`, `success` or `failure`.
-pub(crate) async fn report_status(app: &App, pipeline: &str, commit: &str, state: &str, description: &str) {
+pub(crate) async fn report_status(
+    app: &App,
+    pipeline: &str,
+    commit: &str,
+    state: &str,
+    description: &str,
+) {
     let post = async {
         let source = app.require::<PipelineSpec>(pipeline).await?.spec.source;
-        let Some(url) = source.and_then(|source| source.status_url).filter(|_| !commit.is_empty()) else {
+        let Some(url) = source
+            .and_then(|source| source.status_url)
+            .filter(|_| !commit.is_empty())
+        else {
             return Ok(());
         };
         let builder = std::fs::read_to_string(SYSTEM_ROOTS)
@@ -161,7 +212,11 @@ pub(crate) async fn report_status(app: &App, pipeline: &str, commit: &str, state
             .timeout(STATUS_TIMEOUT)
             .build()
             .map_err(ApiError::internal)?;
-        let token = secrets(app, pipeline).await?.remove(GIT_TOKEN).map(|token| token.0).unwrap_or_default();
+        let token = secrets(app, pipeline)
+            .await?
+            .remove(GIT_TOKEN)
+            .map(|token| token.0)
+            .unwrap_or_default();
         let body = json!({"state": state, "context": format!("dujiang/{pipeline}"), "description": format!("{description:.140}")});
         let request = client
             .post(format!("{}/{commit}", url.trim_end_matches('/')))
@@ -175,6 +230,11 @@ pub(crate) async fn report_status(app: &App, pipeline: &str, commit: &str, state
             .map_err(ApiError::internal)
     };
     if let Err::<(), ApiError>(error) = post.await {
-        tracing::warn!(pipeline, commit, error = error.0.detail, "cannot report a commit status");
+        tracing::warn!(
+            pipeline,
+            commit,
+            error = error.0.detail,
+            "cannot report a commit status"
+        );
     }
 }

@@ -25,7 +25,10 @@ pub(crate) fn rejected(detail: impl Into<String>) -> ApiError {
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> ApiResult<T> {
-    tokio::task::spawn_blocking(work).await.map_err(ApiError::internal)?.map_err(rejected)
+    tokio::task::spawn_blocking(work)
+        .await
+        .map_err(ApiError::internal)?
+        .map_err(rejected)
 }
 
 /// Whether programs get users of their own. All agents of an installation run as root, or none does.
@@ -35,7 +38,10 @@ pub(crate) fn has_isolation() -> bool {
 
 /// Whether an environment, or the lack of one, means a zone other than dev/test.
 pub(crate) async fn is_production(app: &App, environment: Option<&str>) -> ApiResult<bool> {
-    Ok(team_and_zone(app, environment.unwrap_or_default(), None).await?.1 != DEV_TEST)
+    Ok(team_and_zone(app, environment.unwrap_or_default(), None)
+        .await?
+        .1
+        != DEV_TEST)
 }
 
 /// The key of a pipeline's secrets. No application can have a name with this prefix.
@@ -45,7 +51,12 @@ pub(crate) fn pipeline_key(app: &App, pipeline: &str) -> ApiResult<ApplicationKe
 
 /// An operation's result, or the default before it has one.
 pub(crate) fn result_of<T: DeserializeOwned + Default>(operation: &Operation) -> T {
-    operation.status.result.as_ref().and_then(|result| T::deserialize(result).ok()).unwrap_or_default()
+    operation
+        .status
+        .result
+        .as_ref()
+        .and_then(|result| T::deserialize(result).ok())
+        .unwrap_or_default()
 }
 
 /// Makes a step wait, and logs the reason if it is new.
@@ -68,9 +79,18 @@ pub(crate) fn competitors(
     operation: &Operation,
     competes: impl Fn(&Operation) -> bool,
 ) -> [Option<Operation>; 2] {
-    let (cache, order) = (app.cache(), |it: &Operation| (it.metadata.created_at, it.metadata.uid.clone()));
-    let others =
-        || cache.operations.values().filter(|it| it.status.state != OperationState::Awaiting && competes(it));
+    let (cache, order) = (app.cache(), |it: &Operation| {
+        (it.metadata.created_at, it.metadata.uid.clone())
+    });
+    let others = || {
+        cache
+            .operations
+            .values()
+            .filter(|it| it.status.state != OperationState::Awaiting && competes(it))
+    };
     let newer = others().find(|it| order(it) > order(operation) && it.status.abort.is_none());
-    [others().find(|it| order(it) < order(operation)).cloned(), newer.cloned()]
+    [
+        others().find(|it| order(it) < order(operation)).cloned(),
+        newer.cloned(),
+    ]
 }

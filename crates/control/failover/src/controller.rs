@@ -44,7 +44,9 @@ pub(crate) async fn run(app: App) {
             () = all => None,
             units = app.next_reported() => Some(units),
         };
-        let Some(term) = app.leader.term() else { continue };
+        let Some(term) = app.leader.term() else {
+            continue;
+        };
         let (cache, started) = (app.cache(), Instant::now());
         if let Some(units) = reported {
             for (id, unit) in units.iter().filter_map(|id| cache.units.get_key_value(id)) {
@@ -70,7 +72,9 @@ fn reconcile(app: &App, term: Revision, id: &UnitId, unit: &Unit) {
         return;
     }
     // Observe inside the cell's lock, so that the time and the reports are not older than the last lease grant.
-    match cell.decide(|state| decide_isolated(&ObservedState::of(app, unit).view(unit, None), state)) {
+    match cell
+        .decide(|state| decide_isolated(&ObservedState::of(app, unit).view(unit, None), state))
+    {
         Decision::Keep { reason } => {
             if cell.set_waiting(&reason) {
                 tracing::info!(unit = %id, phase = %unit.status.phase, epoch = %unit.status.epoch, reason, "waiting");
@@ -91,16 +95,25 @@ fn reconcile(app: &App, term: Revision, id: &UnitId, unit: &Unit) {
 fn decide_isolated(view: &View, state: &mut ControllerState) -> Decision {
     catch_unwind(AssertUnwindSafe(|| decide(view, state))).unwrap_or_else(|_| {
         *state = ControllerState::new(view.now_ms);
-        Decision::Keep { reason: "the controller panicked on this unit; see the log".to_owned() }
+        Decision::Keep {
+            reason: "the controller panicked on this unit; see the log".to_owned(),
+        }
     })
 }
 
 async fn commit(app: &App, term: Revision, cell: &UnitCell, unit: Unit, change: &Change) {
-    let new = Unit { status: change.status.clone(), ..unit.clone() };
+    let new = Unit {
+        status: change.status.clone(),
+        ..unit.clone()
+    };
     let modified = new.status != unit.status;
     match write(app, term, &new, modified, &change.operations).await {
         Ok(TxnOutcome::Committed(revision)) => {
-            cell.finish_write(Some(if modified { new.with_revision(revision) } else { new }));
+            cell.finish_write(Some(if modified {
+                new.with_revision(revision)
+            } else {
+                new
+            }));
             app.metrics.changes.inc();
             cell.set_waiting(&change.status.reason);
             log(&unit, change, revision);
@@ -112,7 +125,11 @@ async fn commit(app: &App, term: Revision, cell: &UnitCell, unit: Unit, change: 
         }
         Err(error) => {
             cell.finish_write(None);
-            tracing::warn!(unit = unit.name(), error = chain(&error), "cannot commit a transition");
+            tracing::warn!(
+                unit = unit.name(),
+                error = chain(&error),
+                "cannot commit a transition"
+            );
             // Back off from a store that fails immediately.
             tokio::time::sleep(TICK).await;
         }
@@ -128,10 +145,16 @@ async fn write(
     effects: &[Effect],
 ) -> dujiang_store::Result<TxnOutcome> {
     let (check, put) = resources::change(unit)?;
-    let mut txn = Txn { checks: vec![check], writes: modified.then_some(put).into_iter().collect() };
+    let mut txn = Txn {
+        checks: vec![check],
+        writes: modified.then_some(put).into_iter().collect(),
+    };
     txn.checks.extend(leader::term_check(term));
     for effect in effects {
-        let stored = app.resources.get::<OperationSpec>(effect.id.as_str()).await?;
+        let stored = app
+            .resources
+            .get::<OperationSpec>(effect.id.as_str())
+            .await?;
         let Some(mut operation) = stored.or_else(|| new_failover(effect)) else {
             tracing::warn!(operation = %effect.id, "the unit's active operation does not exist");
             continue;
@@ -145,22 +168,43 @@ async fn write(
 fn new_failover(effect: &Effect) -> Option<Operation> {
     let spec = OperationSpec::new(effect.create.as_ref()?).by("controller");
     let now = effect.event.at;
-    let step = Some(CurrentStep { name: CUTOVER_STEP.to_owned(), since: now, irreversible: true });
-    let mut operation =
-        Operation::new(effect.id.as_str(), spec, OperationStatus { step, ..OperationStatus::default() });
-    (operation.metadata.uid, operation.metadata.created_at) = (uuid::Uuid::new_v4().to_string(), Some(now));
+    let step = Some(CurrentStep {
+        name: CUTOVER_STEP.to_owned(),
+        since: now,
+        irreversible: true,
+    });
+    let mut operation = Operation::new(
+        effect.id.as_str(),
+        spec,
+        OperationStatus {
+            step,
+            ..OperationStatus::default()
+        },
+    );
+    (operation.metadata.uid, operation.metadata.created_at) =
+        (uuid::Uuid::new_v4().to_string(), Some(now));
     Some(operation)
 }
 
 fn log(unit: &Unit, change: &Change, revision: Revision) {
     let (old, new) = (&unit.status, &change.status);
-    let reason = change.operations.last().map_or(&new.reason, |effect| &effect.event.reason);
-    let operations: Vec<&str> = change.operations.iter().map(|effect| effect.id.as_str()).collect();
+    let reason = change
+        .operations
+        .last()
+        .map_or(&new.reason, |effect| &effect.event.reason);
+    let operations: Vec<&str> = change
+        .operations
+        .iter()
+        .map(|effect| effect.id.as_str())
+        .collect();
     tracing::info!(
         unit = unit.name(), from = %old.phase, to = %new.phase, epoch = %new.epoch, home = %new.home,
         operations = operations.join(","), %revision, reason, "changed"
     );
-    let consecutive = new.last_failover.as_ref().map_or(0, |last| last.consecutive);
+    let consecutive = new
+        .last_failover
+        .as_ref()
+        .map_or(0, |last| last.consecutive);
     if old.last_failover != new.last_failover && consecutive > 1 {
         tracing::error!(unit = unit.name(), consecutive, home = %new.home, "the unit is flapping");
     }

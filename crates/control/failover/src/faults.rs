@@ -34,21 +34,42 @@ async fn inject(
     let rejected = |detail: String| ApiError::new(Code::Rejected, detail);
     let lock = app.write_lock.lock().await;
     let mut operation = app.require::<OperationSpec>(&name).await?;
-    let is_running = operation.status.state == OperationState::Running && operation.status.abort.is_none();
-    let drill = operation.spec.parse::<Drill>().filter(|drill| is_running && drill.moves.is_none());
-    let drill = drill.ok_or_else(|| rejected(format!("{name} is not a running drill with a fault")))?;
-    if operation.metadata.labels.insert(INJECTED.to_owned(), "true".to_owned()).is_some() {
-        return Err(rejected(format!("the fault of {name} was already injected")));
+    let is_running =
+        operation.status.state == OperationState::Running && operation.status.abort.is_none();
+    let drill = operation
+        .spec
+        .parse::<Drill>()
+        .filter(|drill| is_running && drill.moves.is_none());
+    let drill =
+        drill.ok_or_else(|| rejected(format!("{name} is not a running drill with a fault")))?;
+    if operation
+        .metadata
+        .labels
+        .insert(INJECTED.to_owned(), "true".to_owned())
+        .is_some()
+    {
+        return Err(rejected(format!(
+            "the fault of {name} was already injected"
+        )));
     }
-    let (fault, hosts) =
-        targets(&app, &name, &drill).ok_or_else(|| rejected(format!("{} has no host", drill.object)))?;
+    let (fault, hosts) = targets(&app, &name, &drill)
+        .ok_or_else(|| rejected(format!("{} has no host", drill.object)))?;
     app.save(operation).await?;
     drop(lock);
     let fault = json!(fault);
-    let requests =
-        hosts.iter().map(|host| proxy::to_agent(&app, &host.spec, Method::POST, "/v1/faults", Some(&fault)));
-    for (host, result) in hosts.iter().zip(join_all(requests.collect::<Vec<_>>()).await) {
-        result.map_err(|cause| rejected(format!("cannot inject the fault on {}: {cause}", host.name())))?;
+    let requests = hosts
+        .iter()
+        .map(|host| proxy::to_agent(&app, &host.spec, Method::POST, "/v1/faults", Some(&fault)));
+    for (host, result) in hosts
+        .iter()
+        .zip(join_all(requests.collect::<Vec<_>>()).await)
+    {
+        result.map_err(|cause| {
+            rejected(format!(
+                "cannot inject the fault on {}: {cause}",
+                host.name()
+            ))
+        })?;
     }
     Ok(StatusCode::NO_CONTENT)
 }
@@ -66,6 +87,9 @@ fn targets(app: &App, operation: &str, drill: &Drill) -> Option<(HostFault, Vec<
         .iter()
         .filter(|(name, host)| host.spec.dc.as_str() == drill.object && app.is_reporting(name));
     let hosts: Vec<Host> = running.map(|(_, host)| host.clone()).collect();
-    let fault = HostFault::PowerOff { operation: operation.to_owned(), seconds: drill.seconds };
+    let fault = HostFault::PowerOff {
+        operation: operation.to_owned(),
+        seconds: drill.seconds,
+    };
     (!hosts.is_empty()).then_some((fault, hosts))
 }

@@ -23,7 +23,9 @@ pub fn extensions(signing: Signing) -> Extensions {
     readiness::routes(&mut extensions.routes);
     evidence::handlers::routes(&mut extensions.routes);
     extensions.state(Arc::new(signing));
-    extensions.admission.push(Box::new(placement::InitialPlacement));
+    extensions
+        .admission
+        .push(Box::new(placement::InitialPlacement));
     extensions.controller("placement", placement::run);
     extensions.task("unit controller", controller::run);
     extensions.task("evidence recorder", evidence::recorder::run);

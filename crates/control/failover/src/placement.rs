@@ -26,8 +26,10 @@ pub(crate) struct InitialPlacement;
 #[async_trait]
 impl AdmissionStep for InitialPlacement {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
-        let Some(new) =
-            request.new.as_mut().filter(|new| new.kind == UnitSpec::KIND && request.old.is_none())
+        let Some(new) = request
+            .new
+            .as_mut()
+            .filter(|new| new.kind == UnitSpec::KIND && request.old.is_none())
         else {
             return Ok(());
         };
@@ -53,7 +55,11 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
 /// The units whose placement would change according to the cache. The decision is repeated on the stored resources.
 fn units_to_place(app: &App) -> Vec<UnitId> {
     let cache = app.cache();
-    let mut waiting = cache.units.iter().filter(|(_, unit)| unplaced(unit).next().is_some()).peekable();
+    let mut waiting = cache
+        .units
+        .iter()
+        .filter(|(_, unit)| unplaced(unit).next().is_some())
+        .peekable();
     if waiting.peek().is_none() {
         return Vec::new();
     }
@@ -67,7 +73,9 @@ async fn place_stored(app: &App, units: &[UnitId]) -> ApiResult<()> {
     let mut scheduler = stored_scheduler(app).await?;
     for id in units {
         let _unit_lock = app.unit(id).lock().await;
-        let Some(mut unit) = app.resources.get::<UnitSpec>(id.as_str()).await? else { continue };
+        let Some(mut unit) = app.resources.get::<UnitSpec>(id.as_str()).await? else {
+            continue;
+        };
         if place(app, &mut scheduler, &mut unit) {
             tracing::info!(unit = %id, placement = %json!(unit.status.placement), "placement changed");
             app.save(unit).await?;
@@ -78,19 +86,37 @@ async fn place_stored(app: &App, units: &[UnitId]) -> ApiResult<()> {
 
 /// A scheduler for forecasts.
 pub(crate) fn cached_scheduler(app: &App, cache: &ResourceCache) -> Scheduler {
-    let ResourceCache { datacenters, hosts, units, .. } = cache;
-    Scheduler::new(datacenters.values(), hosts.values(), units.values(), |host| app.is_reporting(host))
+    let ResourceCache {
+        datacenters,
+        hosts,
+        units,
+        ..
+    } = cache;
+    Scheduler::new(
+        datacenters.values(),
+        hosts.values(),
+        units.values(),
+        |host| app.is_reporting(host),
+    )
 }
 
 /// A scheduler for decisions. The caller holds the write lock, so no host is cordoned or deleted meanwhile.
 async fn stored_scheduler(app: &App) -> ApiResult<Scheduler> {
     let data_centers = app.resources.list::<DataCenterSpec>().await?;
-    let (hosts, units) = (app.resources.list::<HostSpec>().await?, app.resources.list::<UnitSpec>().await?);
-    Ok(Scheduler::new(&data_centers, &hosts, &units, |host| app.is_reporting(host)))
+    let (hosts, units) = (
+        app.resources.list::<HostSpec>().await?,
+        app.resources.list::<UnitSpec>().await?,
+    );
+    Ok(Scheduler::new(&data_centers, &hosts, &units, |host| {
+        app.is_reporting(host)
+    }))
 }
 
 fn unplaced(unit: &Unit) -> impl Iterator<Item = &DcId> {
-    unit.spec.replicas.iter().filter(|dc| !unit.status.placement.contains_key(*dc))
+    unit.spec
+        .replicas
+        .iter()
+        .filter(|dc| !unit.status.placement.contains_key(*dc))
 }
 
 /// Places every replica that can be placed, and records why the others cannot. Returns whether the status changed.
@@ -109,7 +135,12 @@ fn place(app: &App, scheduler: &mut Scheduler, unit: &mut Unit) -> bool {
     conditions.retain(|condition| condition.kind != PLACED || condition.reason == reason);
     if !reason.is_empty() && conditions.iter().all(|condition| condition.kind != PLACED) {
         let (kind, status) = (PLACED.to_owned(), ConditionStatus::False);
-        conditions.push(Condition { kind, status, reason, since: Timestamp::now() });
+        conditions.push(Condition {
+            kind,
+            status,
+            reason,
+            since: Timestamp::now(),
+        });
     }
     unit.status != before
 }

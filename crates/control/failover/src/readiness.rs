@@ -23,7 +23,10 @@ use uuid::Uuid;
 pub(crate) fn routes(routes: &mut Routes) {
     routes.add(Action::ReadinessRead, routes!(get_readiness));
     routes.add(Action::ReadinessRead, routes!(get_preflight_check));
-    routes.add_deferred(Action::PreflightChecksCreate, routes!(create_preflight_check));
+    routes.add_deferred(
+        Action::PreflightChecksCreate,
+        routes!(create_preflight_check),
+    );
 }
 
 /// Reports for every replica whether its unit could fail over to it now.
@@ -33,9 +36,17 @@ async fn get_readiness(State(app): State<App>) -> Json<Readiness> {
     for (id, unit) in &app.cache().units {
         let observed = ObservedState::of(&app, unit);
         let (view, lag) = (observed.view(unit, None), app.observed().progress(id));
-        candidates.extend(unit.spec.replicas.iter().map(|dc| failover_readiness(id, &view, &lag, dc)));
+        candidates.extend(
+            unit.spec
+                .replicas
+                .iter()
+                .map(|dc| failover_readiness(id, &view, &lag, dc)),
+        );
     }
-    Json(Readiness { at: Timestamp::now(), candidates })
+    Json(Readiness {
+        at: Timestamp::now(),
+        candidates,
+    })
 }
 
 /// Has an agent check certificates and, optionally, test-promote a copy of its replica.
@@ -48,14 +59,39 @@ async fn create_preflight_check(
 ) -> ApiResult<(StatusCode, Json<Option<PreflightStatus>>)> {
     let scope = |request: &PreflightRequest| {
         let target = Some(UnitSpec::key(request.unit.as_str()));
-        Ok(Scope { target, data_centers: [request.dc.clone()].into(), ..Scope::default() })
+        Ok(Scope {
+            target,
+            data_centers: [request.dc.clone()].into(),
+            ..Scope::default()
+        })
     };
-    let PreflightRequest { unit, dc, test_promotion } = body.authorize_only_in(&app, scope).await?;
-    let Some(host) = app.require::<UnitSpec>(unit.as_str()).await?.status.host_in(&dc).cloned() else {
-        return Err(ApiError::new(Code::NotFound, format!("{dc} has no replica of {unit}")));
+    let PreflightRequest {
+        unit,
+        dc,
+        test_promotion,
+    } = body.authorize_only_in(&app, scope).await?;
+    let Some(host) = app
+        .require::<UnitSpec>(unit.as_str())
+        .await?
+        .status
+        .host_in(&dc)
+        .cloned()
+    else {
+        return Err(ApiError::new(
+            Code::NotFound,
+            format!("{dc} has no replica of {unit}"),
+        ));
     };
-    let check = PreflightCheck { id: format!("preflight-{}", Uuid::new_v4().simple()), unit, test_promotion };
-    let latest = app.observed().agents.get(&host).and_then(|agent| agent.report.preflight.clone());
+    let check = PreflightCheck {
+        id: format!("preflight-{}", Uuid::new_v4().simple()),
+        unit,
+        test_promotion,
+    };
+    let latest = app
+        .observed()
+        .agents
+        .get(&host)
+        .and_then(|agent| agent.report.preflight.clone());
     let (mut queue, now) = (app.preflight(), Instant::now());
     queue
         .enqueue(&host, check.clone(), latest.as_ref(), now)
@@ -71,15 +107,20 @@ async fn get_preflight_check(
     State(app): State<App>,
     Path(id): Path<String>,
 ) -> ApiResult<Json<PreflightStatus>> {
-    let reported = app
-        .observed()
-        .agents
-        .values()
-        .find_map(|agent| agent.report.preflight.clone().filter(|check| check.id == id));
+    let reported = app.observed().agents.values().find_map(|agent| {
+        agent
+            .report
+            .preflight
+            .clone()
+            .filter(|check| check.id == id)
+    });
     match reported.or_else(|| app.preflight().waiting(&id, Instant::now())) {
         Some(status) => Ok(Json(status)),
         // Only the leader has the queue.
         None if app.leader.term().is_none() => Err(not_leader()),
-        None => Err(ApiError::new(Code::NotFound, format!("preflight check {id:?} was not found"))),
+        None => Err(ApiError::new(
+            Code::NotFound,
+            format!("preflight check {id:?} was not found"),
+        )),
     }
 }

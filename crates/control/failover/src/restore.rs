@@ -55,34 +55,63 @@ pub fn first_revision(backup: Revision, now: Timestamp) -> Revision {
 }
 
 /// The keys and values of the restored store, sorted by key.
-pub fn entries(backup: &[BackupEntry], plan: &RestorePlan) -> Result<Vec<(String, Bytes)>, RestoreError> {
-    let mut retained: BTreeMap<&str, &BackupEntry> =
-        backup.iter().map(|entry| (entry.key.as_str(), entry)).collect();
-    retained.retain(|key, _| !CREDENTIAL_PREFIXES.iter().any(|prefix| key.starts_with(prefix)));
+pub fn entries(
+    backup: &[BackupEntry],
+    plan: &RestorePlan,
+) -> Result<Vec<(String, Bytes)>, RestoreError> {
+    let mut retained: BTreeMap<&str, &BackupEntry> = backup
+        .iter()
+        .map(|entry| (entry.key.as_str(), entry))
+        .collect();
+    retained.retain(|key, _| {
+        !CREDENTIAL_PREFIXES
+            .iter()
+            .any(|prefix| key.starts_with(prefix))
+    });
     let (mut operation, now) = (plan.operation.clone(), plan.restored.at);
-    (operation.metadata.uid, operation.metadata.created_at) = (uuid::Uuid::new_v4().to_string(), Some(now));
+    (operation.metadata.uid, operation.metadata.created_at) =
+        (uuid::Uuid::new_v4().to_string(), Some(now));
     for unit in &plan.excluded_units {
-        retained.remove(&*UnitSpec::key(unit.as_str())).ok_or_else(|| RestoreError::NoUnit(unit.clone()))?;
+        retained
+            .remove(&*UnitSpec::key(unit.as_str()))
+            .ok_or_else(|| RestoreError::NoUnit(unit.clone()))?;
         operation.status.log(
             "excluded",
             format!("{unit} was excluded by {}", plan.restored.requested_by),
             now,
         );
     }
-    operation.status.log("done", "the units' homes and epochs are relearned from the agents", now);
+    operation.status.log(
+        "done",
+        "the units' homes and epochs are relearned from the agents",
+        now,
+    );
     operation.status.set_state(OperationState::Succeeded);
     let mut entries = BTreeMap::new();
     for entry in retained.into_values() {
         entries.insert(entry.key.clone(), convert(entry, &plan.restored)?);
     }
     entries.insert(operation.key(), resources::encode(&operation)?);
-    entries.insert(RESTORE_KEY.to_owned(), serde_json::to_vec(&plan.restored)?.into());
+    entries.insert(
+        RESTORE_KEY.to_owned(),
+        serde_json::to_vec(&plan.restored)?.into(),
+    );
     Ok(entries.into_iter().collect())
 }
 
 fn convert(entry: &BackupEntry, restored: &Restored) -> dujiang_store::Result<Bytes> {
-    let BackupEntry { key, revision, value } = entry.clone();
-    let entry = Entry { key, value: value.into(), revision, created: revision, lease: None };
+    let BackupEntry {
+        key,
+        revision,
+        value,
+    } = entry.clone();
+    let entry = Entry {
+        key,
+        value: value.into(),
+        revision,
+        created: revision,
+        lease: None,
+    };
     let cause = format!("the store was restored to revision {}", restored.revision);
     match entry.key.split_once('/') {
         Some((UnitSpec::PLURAL, _)) => {
@@ -97,7 +126,11 @@ fn convert(entry: &BackupEntry, restored: &Restored) -> dujiang_store::Result<By
         Some((OperationSpec::PLURAL, _)) => {
             let mut operation: Operation = resources::decode(&entry)?;
             if !operation.status.state.is_finished() {
-                operation.status.fail("failed", format!("{cause}; the outcome is unknown"), restored.at);
+                operation.status.fail(
+                    "failed",
+                    format!("{cause}; the outcome is unknown"),
+                    restored.at,
+                );
             }
             resources::encode(&operation)
         }
@@ -128,9 +161,20 @@ mod tests {
         let spec: UnitSpec = serde_json::from_value(spec).unwrap();
         let mut unit = Unit::new("unit-1", spec.clone(), spec.initial_status(NOW));
         (unit.status.phase, unit.status.epoch) = (Phase::Serving, Epoch(7));
-        let entry = |key, value: Value| BackupEntry { key, revision, value: value.to_string() };
-        let mut backup = vec![entry(unit.key(), json!(unit)), entry(running.key(), json!(running))];
-        backup.extend(CREDENTIAL_PREFIXES.iter().map(|prefix| entry(format!("{prefix}x"), json!({}))));
+        let entry = |key, value: Value| BackupEntry {
+            key,
+            revision,
+            value: value.to_string(),
+        };
+        let mut backup = vec![
+            entry(unit.key(), json!(unit)),
+            entry(running.key(), json!(running)),
+        ];
+        backup.extend(
+            CREDENTIAL_PREFIXES
+                .iter()
+                .map(|prefix| entry(format!("{prefix}x"), json!({}))),
+        );
         let requested_by = "ann".to_owned();
         let plan = RestorePlan {
             restored: Restored {
@@ -142,7 +186,10 @@ mod tests {
                 lag: BTreeMap::new(),
             },
             operation: operation("restore-1"),
-            excluded_units: excluded.iter().map(|unit| UnitId::new(*unit).unwrap()).collect(),
+            excluded_units: excluded
+                .iter()
+                .map(|unit| UnitId::new(*unit).unwrap())
+                .collect(),
         };
         entries(&backup, &plan).map(BTreeMap::from_iter)
     }
@@ -150,13 +197,31 @@ mod tests {
     #[test]
     fn resets_stale_state_and_drops_credentials() {
         let store = restore(&[]).unwrap();
-        assert!(store.keys().eq(["operations/move-1", "operations/restore-1", RESTORE_KEY, "units/unit-1"]));
+        assert!(store.keys().eq([
+            "operations/move-1",
+            "operations/restore-1",
+            RESTORE_KEY,
+            "units/unit-1"
+        ]));
         let unit: Unit = serde_json::from_slice(&store["units/unit-1"]).unwrap();
-        assert_eq!((unit.status.epoch, unit.status.phase), (UNKNOWN_EPOCH, Phase::Electing));
-        let state = |key: &str| serde_json::from_slice::<Operation>(&store[key]).unwrap().status.state;
+        assert_eq!(
+            (unit.status.epoch, unit.status.phase),
+            (UNKNOWN_EPOCH, Phase::Electing)
+        );
+        let state = |key: &str| {
+            serde_json::from_slice::<Operation>(&store[key])
+                .unwrap()
+                .status
+                .state
+        };
         assert_eq!(state("operations/move-1"), OperationState::Failed);
         assert_eq!(state("operations/restore-1"), OperationState::Succeeded);
-        assert_eq!(serde_json::from_slice::<Restored>(&store[RESTORE_KEY]).unwrap().requested_by, "ann");
+        assert_eq!(
+            serde_json::from_slice::<Restored>(&store[RESTORE_KEY])
+                .unwrap()
+                .requested_by,
+            "ann"
+        );
     }
 
     #[test]
@@ -169,9 +234,18 @@ mod tests {
     fn revisions_never_decrease() {
         let later = Timestamp::constant(1_800_000_001, 0);
         let first = first_revision(Revision(1_000), NOW);
-        assert!(first_revision(Revision(1_000), later) > first, "the same backup again");
-        assert!(first_revision(first, NOW).0 >= first.0 + REVISION_GAP_MIN, "the clock is stopped");
-        assert!(first_revision(Revision(1_000), Timestamp::UNIX_EPOCH).0 > 1_000, "the clock is wrong");
+        assert!(
+            first_revision(Revision(1_000), later) > first,
+            "the same backup again"
+        );
+        assert!(
+            first_revision(first, NOW).0 >= first.0 + REVISION_GAP_MIN,
+            "the clock is stopped"
+        );
+        assert!(
+            first_revision(Revision(1_000), Timestamp::UNIX_EPOCH).0 > 1_000,
+            "the clock is wrong"
+        );
         assert!(first.0 < 1 << 53, "JSON numbers must fit a double");
     }
 }

@@ -16,8 +16,8 @@ use crate::kind::{FallBack, WavePhase, WaveSpec};
 use crate::legacy::LegacyState;
 use crate::migrate::HELD_TIMEOUT_S;
 use crate::session::{
-    APPROVAL_TTL, Session, end_pause, failed, rejected, require_no_other, require_not_paused, require_wave,
-    run_job, set_phase, start_pause,
+    APPROVAL_TTL, Session, end_pause, failed, rejected, require_no_other, require_not_paused,
+    require_wave, run_job, set_phase, start_pause,
 };
 
 /// The export and the reconciliation cover the whole wave.
@@ -41,7 +41,11 @@ pub(crate) struct FallbackWorkflow;
 /// The operations of the import whose outcome is open. Fails if the export would be incomplete.
 async fn pending(target: &Target) -> ApiResult<u64> {
     let units = target.status().await.map_err(failed)?;
-    let blockers: Vec<&str> = units.iter().flat_map(|unit| &unit.blockers).map(String::as_str).collect();
+    let blockers: Vec<&str> = units
+        .iter()
+        .flat_map(|unit| &unit.blockers)
+        .map(String::as_str)
+        .collect();
     if blockers.is_empty() {
         return Ok(units.iter().map(|unit| unit.pending).sum());
     }
@@ -58,10 +62,18 @@ impl Workflow for FallbackWorkflow {
     const STEPS: &'static [Step<FallbackStep>] = &[
         Step::new(FallbackStep::Start, "start"),
         Step::new(FallbackStep::Check, "check").timeout_s(HELD_TIMEOUT_S),
-        Step::new(FallbackStep::Drain, "drain").timeout_s(HELD_TIMEOUT_S).while_paused(),
-        Step::new(FallbackStep::Seal, "seal").timeout_s(HELD_TIMEOUT_S).while_paused(),
-        Step::new(FallbackStep::Export, "export").timeout_s(WHOLE_WAVE_TIMEOUT_S).while_paused(),
-        Step::new(FallbackStep::Reconcile, "reconcile").timeout_s(WHOLE_WAVE_TIMEOUT_S).while_paused(),
+        Step::new(FallbackStep::Drain, "drain")
+            .timeout_s(HELD_TIMEOUT_S)
+            .while_paused(),
+        Step::new(FallbackStep::Seal, "seal")
+            .timeout_s(HELD_TIMEOUT_S)
+            .while_paused(),
+        Step::new(FallbackStep::Export, "export")
+            .timeout_s(WHOLE_WAVE_TIMEOUT_S)
+            .while_paused(),
+        Step::new(FallbackStep::Reconcile, "reconcile")
+            .timeout_s(WHOLE_WAVE_TIMEOUT_S)
+            .while_paused(),
         Step::new(FallbackStep::Switch, "switch").point_of_no_return(),
         Step::new(FallbackStep::Unload, "unload"),
         Step::new(FallbackStep::Release, "release"),
@@ -70,10 +82,14 @@ impl Workflow for FallbackWorkflow {
     const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &FallBack) -> ApiResult<Admission> {
-        let spec =
-            require_wave(&ctx.app, &params.wave, (&params.uid, params.generation), &[WavePhase::Migrated])
-                .await?
-                .spec;
+        let spec = require_wave(
+            &ctx.app,
+            &params.wave,
+            (&params.uid, params.generation),
+            &[WavePhase::Migrated],
+        )
+        .await?
+        .spec;
         require_no_other(ctx)?;
         Session::open(&ctx.app, &spec, &params.wave).await?;
         if spec.mapping.fallback.is_none() {
@@ -81,8 +97,11 @@ impl Workflow for FallbackWorkflow {
                 "the wave's mapping has no `fallback`; add one with `dujiang mainframe wave plan`",
             ));
         }
-        Ok(Admission::new(format!("return {} from {} to {}", spec.selector, spec.application, spec.source))
-            .approval(APPROVAL_TTL))
+        Ok(Admission::new(format!(
+            "return {} from {} to {}",
+            spec.selector, spec.application, spec.source
+        ))
+        .approval(APPROVAL_TTL))
     }
 
     async fn run(
@@ -93,9 +112,13 @@ impl Workflow for FallbackWorkflow {
     ) -> ApiResult<Progress> {
         let app = &ctx.app.clone();
         if step == FallbackStep::Start {
-            let mut wave =
-                require_wave(app, &params.wave, (&params.uid, params.generation), &[WavePhase::Migrated])
-                    .await?;
+            let mut wave = require_wave(
+                app,
+                &params.wave,
+                (&params.uid, params.generation),
+                &[WavePhase::Migrated],
+            )
+            .await?;
             operation.name().clone_into(&mut wave.status.operation);
             return set_phase(ctx, wave, WavePhase::FallingBack).map(|()| Progress::Done);
         }
@@ -103,22 +126,32 @@ impl Workflow for FallbackWorkflow {
         let session = Session::open(app, &wave.spec, &wave.status.import).await?;
         if matches!(
             step,
-            FallbackStep::Drain | FallbackStep::Seal | FallbackStep::Export | FallbackStep::Reconcile
+            FallbackStep::Drain
+                | FallbackStep::Seal
+                | FallbackStep::Export
+                | FallbackStep::Reconcile
         ) {
             require_not_paused(operation)?;
         }
         match step {
             FallbackStep::Start | FallbackStep::Check => {
                 // Proves that the legacy system is reachable before any request is held.
-                session.legacy.set_state(LegacyState::Sealed).await.map_err(failed)?;
+                session
+                    .legacy
+                    .set_state(LegacyState::Sealed)
+                    .await
+                    .map_err(failed)?;
                 pending(&session.target).await?;
             }
             FallbackStep::Drain | FallbackStep::Seal => {
                 if step == FallbackStep::Drain {
                     start_pause(operation);
                 }
-                let state =
-                    if step == FallbackStep::Drain { ImportState::Draining } else { ImportState::Sealed };
+                let state = if step == FallbackStep::Drain {
+                    ImportState::Draining
+                } else {
+                    ImportState::Sealed
+                };
                 session.target.set_state(state).await.map_err(failed)?;
                 if pending(&session.target).await? > 0 {
                     return Ok(Progress::Waiting);
@@ -137,16 +170,32 @@ impl Workflow for FallbackWorkflow {
                 return run_job(app, operation, "exported", job).await;
             }
             FallbackStep::Reconcile => {
-                let name = format!("{}-return-{:.8}", wave.status.import, operation.metadata.uid);
+                let name = format!(
+                    "{}-return-{:.8}",
+                    wave.status.import, operation.metadata.uid
+                );
                 let job = |progress, mut reporter| async move {
-                    let (extract, _dir) = session.legacy.extract(&name, 0, &session.spec.mapping).await?;
-                    session.reconcile(&extract, Scope::Records, progress, &mut reporter).await
+                    let (extract, _dir) = session
+                        .legacy
+                        .extract(&name, 0, &session.spec.mapping)
+                        .await?;
+                    session
+                        .reconcile(&extract, Scope::Records, progress, &mut reporter)
+                        .await
                 };
                 return run_job(app, operation, "reconciled", job).await;
             }
             FallbackStep::Switch => {
-                session.legacy.set_state(LegacyState::Open).await.map_err(failed)?;
-                session.target.set_state(ImportState::Returned).await.map_err(failed)?;
+                session
+                    .legacy
+                    .set_state(LegacyState::Open)
+                    .await
+                    .map_err(failed)?;
+                session
+                    .target
+                    .set_state(ImportState::Returned)
+                    .await
+                    .map_err(failed)?;
                 end_pause(operation, &wave.spec.source);
             }
             FallbackStep::Unload => session.target.unload().await.map_err(failed)?,

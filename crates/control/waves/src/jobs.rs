@@ -57,7 +57,11 @@ impl Observer<Break> for Reporter {
             (found.source, found.target) = ("(withheld)".to_owned(), "(withheld)".to_owned());
         }
         // An unexplained break displaces an explained one.
-        match self.breaks.iter().position(|it| it.explanation.is_some() && found.explanation.is_none()) {
+        match self
+            .breaks
+            .iter()
+            .position(|it| it.explanation.is_some() && found.explanation.is_none())
+        {
             _ if self.breaks.len() < BREAKS_MAX => self.breaks.push(found),
             Some(index) => self.breaks[index] = found,
             None => {}
@@ -66,7 +70,8 @@ impl Observer<Break> for Reporter {
     }
 
     fn progress(&mut self, kind: &str, records: u64) {
-        self.state.send_replace(JobState::Running(format!("{kind}: {records}")));
+        self.state
+            .send_replace(JobState::Running(format!("{kind}: {records}")));
     }
 }
 
@@ -74,7 +79,14 @@ impl Observer<Rejection> for Reporter {
     /// The reconciliation finds the record missing, but only the load knows the reason.
     fn found(
         &mut self,
-        Rejection { kind, dataset, record, key, reason, .. }: Rejection,
+        Rejection {
+            kind,
+            dataset,
+            record,
+            key,
+            reason,
+            ..
+        }: Rejection,
     ) -> Result<(), Error> {
         let key = key.unwrap_or_else(|| format!("{dataset}#{record}"));
         self.found(Break {
@@ -102,7 +114,10 @@ impl Jobs {
             let mut jobs = lock(&self.0);
             let job = jobs.entry(key.clone()).or_insert_with(|| {
                 let (sender, state) = watch::channel(JobState::Running(String::new()));
-                let work = start(Reporter { state: sender.clone(), breaks: Vec::new() });
+                let work = start(Reporter {
+                    state: sender.clone(),
+                    breaks: Vec::new(),
+                });
                 let (jobs, work) = (self.clone(), async move {
                     let result = work.await;
                     sender.send_replace(JobState::Finished(Box::new(result)));
@@ -115,17 +130,24 @@ impl Jobs {
                         () = jobs.remove_when_abandoned(&key) => {}
                     }
                 });
-                Job { state, polled_at: Instant::now() }
+                Job {
+                    state,
+                    polled_at: Instant::now(),
+                }
             });
             job.polled_at = Instant::now();
             job.state.clone()
         };
-        let is_lost =
-            tokio::time::timeout(POLL_MAX, state.wait_for(|it| matches!(it, JobState::Finished(_))))
-                .await
-                .is_ok_and(|it| it.is_err());
+        let is_lost = tokio::time::timeout(
+            POLL_MAX,
+            state.wait_for(|it| matches!(it, JobState::Finished(_))),
+        )
+        .await
+        .is_ok_and(|it| it.is_err());
         if is_lost {
-            JobState::Finished(Box::new(Err(Error("the step's task failed unexpectedly".to_owned()))))
+            JobState::Finished(Box::new(Err(Error(
+                "the step's task failed unexpectedly".to_owned(),
+            ))))
         } else {
             state.borrow().clone()
         }
@@ -135,7 +157,10 @@ impl Jobs {
         loop {
             tokio::time::sleep(POLL_MAX).await;
             let mut jobs = lock(&self.0);
-            if jobs.get(key).is_none_or(|job| job.polled_at.elapsed() > ABANDON_AFTER) {
+            if jobs
+                .get(key)
+                .is_none_or(|job| job.polled_at.elapsed() > ABANDON_AFTER)
+            {
                 jobs.remove(key);
                 return;
             }

@@ -66,8 +66,11 @@ impl Kind for WaveSpec {
         ("Source", "/spec/source"),
         ("Selector", "/spec/selector"),
     ];
-    const RELATED: &'static [&'static str] =
-        &[Self::PLURAL, ApplicationSpec::PLURAL, ExternalSystemSpec::PLURAL];
+    const RELATED: &'static [&'static str] = &[
+        Self::PLURAL,
+        ApplicationSpec::PLURAL,
+        ExternalSystemSpec::PLURAL,
+    ];
     const ACCESS: AccessClass = AccessClass::Platform;
 
     fn initial_status(&self, _: Timestamp) -> WaveStatus {
@@ -80,14 +83,32 @@ impl Kind for WaveSpec {
         others: &ResourceSet,
         errors: &mut FieldErrors,
     ) {
-        let Self { application, source, selector, mapping } = &new.spec;
+        let Self {
+            application,
+            source,
+            selector,
+            mapping,
+        } = &new.spec;
         let is_plain = (1..=32).contains(&selector.len())
-            && selector.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
-        errors.require(is_plain, "spec.selector", "must have 1 to 32 letters, digits and '-'");
+            && selector
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+        errors.require(
+            is_plain,
+            "spec.selector",
+            "must have 1 to 32 letters, digits and '-'",
+        );
         errors.check("spec.mapping", mapping.validate());
         let is_same = |other: &Self| (&other.source, &other.selector) == (source, selector);
-        if let Some(other) = others.list::<Self>().iter().find(|other| is_same(&other.spec)) {
-            errors.add("spec.selector", format!("the wave {} already has it", other.name()));
+        if let Some(other) = others
+            .list::<Self>()
+            .iter()
+            .find(|other| is_same(&other.spec))
+        {
+            errors.add(
+                "spec.selector",
+                format!("the wave {} already has it", other.name()),
+            );
         }
         if let Some(old) = old {
             errors.require(
@@ -95,7 +116,10 @@ impl Kind for WaveSpec {
                 "spec",
                 "only the mapping can change",
             );
-            let is_running = matches!(old.status.phase, WavePhase::Migrating | WavePhase::FallingBack);
+            let is_running = matches!(
+                old.status.phase,
+                WavePhase::Migrating | WavePhase::FallingBack
+            );
             errors.require(
                 !is_running || old.spec == new.spec,
                 "spec.mapping",
@@ -114,8 +138,13 @@ impl Kind for WaveSpec {
     fn check_deletion(wave: &Object<Self>) -> Result<(), String> {
         match wave.status.phase {
             WavePhase::Planned | WavePhase::Returned => Ok(()),
-            WavePhase::Migrated => Err("the wave is migrated, and a fallback needs its record".to_owned()),
-            _ => Err(format!("{} is running; wait until it has finished", wave.status.operation)),
+            WavePhase::Migrated => {
+                Err("the wave is migrated, and a fallback needs its record".to_owned())
+            }
+            _ => Err(format!(
+                "{} is running; wait until it has finished",
+                wave.status.operation
+            )),
         }
     }
 }

@@ -38,7 +38,11 @@ impl Legacy {
         let body = json!({"state": format!("{state:?}").to_lowercase()});
         Ok(self
             .adapter
-            .call::<StateResponse>(Method::PUT, &format!("/migration/{}/state", self.selector), &body)
+            .call::<StateResponse>(
+                Method::PUT,
+                &format!("/migration/{}/state", self.selector),
+                &body,
+            )
             .await?
             .pending)
     }
@@ -51,8 +55,10 @@ impl Legacy {
         mapping: &Mapping,
     ) -> Result<(Extract, TempDir), Error> {
         let path = format!("/migration/{}/extracts/{name}", self.selector);
-        let ExtractResponse { position } =
-            self.adapter.call(Method::PUT, &path, &json!({"since": since})).await?;
+        let ExtractResponse { position } = self
+            .adapter
+            .call(Method::PUT, &path, &json!({"since": since}))
+            .await?;
         if position < since.max(1) {
             return Err(Error(format!(
                 "the extract {name} has the position {position}, which precedes {}",
@@ -63,7 +69,10 @@ impl Legacy {
         let dir = tempfile::tempdir().map_err(failed)?;
         for dataset in mapping.loaded_datasets() {
             let mut file = std::fs::File::create(dir.path().join(dataset)).map_err(failed)?;
-            let mut response = self.adapter.require(Method::GET, &format!("{path}/{dataset}"), None).await?;
+            let mut response = self
+                .adapter
+                .require(Method::GET, &format!("{path}/{dataset}"), None)
+                .await?;
             while let Some(bytes) = response
                 .chunk()
                 .await
@@ -73,7 +82,12 @@ impl Legacy {
             }
         }
         Ok((
-            Extract { mapping: mapping.clone(), dir: dir.path().to_owned(), position, is_delta: since > 0 },
+            Extract {
+                mapping: mapping.clone(),
+                dir: dir.path().to_owned(),
+                position,
+                is_delta: since > 0,
+            },
             dir,
         ))
     }
@@ -81,6 +95,13 @@ impl Legacy {
     /// Has the legacy system apply exported changes. Each replaces an earlier one with the same ID.
     pub(crate) async fn apply(&self, dataset: Vec<u8>) -> Result<(), Error> {
         let path = format!("/migration/{}/changes", self.selector);
-        self.adapter.require(Method::POST, &path, Some(("application/octet-stream", dataset))).await.map(drop)
+        self.adapter
+            .require(
+                Method::POST,
+                &path,
+                Some(("application/octet-stream", dataset)),
+            )
+            .await
+            .map(drop)
     }
 }

@@ -17,6 +17,8 @@ pub use kind::{FallBack, MigrateWave, WavePhase, WaveProgress, WaveSpec, WaveSta
 pub fn register(extensions: &mut Extensions) {
     extensions.kinds.register::<WaveSpec>();
     extensions.workflows.register::<migrate::MigrateWorkflow>();
-    extensions.workflows.register::<fallback::FallbackWorkflow>();
+    extensions
+        .workflows
+        .register::<fallback::FallbackWorkflow>();
     extensions.state(jobs::Jobs::default());
 }

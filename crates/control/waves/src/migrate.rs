@@ -14,8 +14,8 @@ use crate::jobs::{Outcome, Reporter};
 use crate::kind::{MigrateWave, WavePhase, WaveProgress, WaveSpec};
 use crate::legacy::LegacyState;
 use crate::session::{
-    APPROVAL_TTL, Session, end_pause, failed, require_no_other, require_not_paused, require_wave, run_job,
-    set_phase, start_pause,
+    APPROVAL_TTL, Session, end_pause, failed, require_no_other, require_not_paused, require_wave,
+    run_job, set_phase, start_pause,
 };
 
 /// An open import delays the application's end of day, so a load is not allowed to take longer.
@@ -53,9 +53,15 @@ impl Workflow for MigrateWorkflow {
         Step::new(MigrateStep::Preload, "preload").timeout_s(LOAD_TIMEOUT_S),
         Step::new(MigrateStep::Verify, "verify").timeout_s(LOAD_TIMEOUT_S),
         Step::new(MigrateStep::CatchUp, "catch-up").timeout_s(LOAD_TIMEOUT_S),
-        Step::new(MigrateStep::Hold, "hold").timeout_s(HELD_TIMEOUT_S).while_paused(),
-        Step::new(MigrateStep::FinalDelta, "final-delta").timeout_s(HELD_TIMEOUT_S).while_paused(),
-        Step::new(MigrateStep::Reconcile, "reconcile").timeout_s(HELD_TIMEOUT_S).while_paused(),
+        Step::new(MigrateStep::Hold, "hold")
+            .timeout_s(HELD_TIMEOUT_S)
+            .while_paused(),
+        Step::new(MigrateStep::FinalDelta, "final-delta")
+            .timeout_s(HELD_TIMEOUT_S)
+            .while_paused(),
+        Step::new(MigrateStep::Reconcile, "reconcile")
+            .timeout_s(HELD_TIMEOUT_S)
+            .while_paused(),
         Step::new(MigrateStep::Switch, "switch").point_of_no_return(),
         Step::new(MigrateStep::Release, "release"),
     ];
@@ -63,7 +69,14 @@ impl Workflow for MigrateWorkflow {
     const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &MigrateWave) -> ApiResult<Admission> {
-        let spec = require_wave(&ctx.app, &params.wave, (&params.uid, params.generation), &READY).await?.spec;
+        let spec = require_wave(
+            &ctx.app,
+            &params.wave,
+            (&params.uid, params.generation),
+            &READY,
+        )
+        .await?
+        .spec;
         require_no_other(ctx)?;
         Session::open(&ctx.app, &spec, &params.wave).await?;
         let accepted = spec
@@ -71,10 +84,22 @@ impl Workflow for MigrateWorkflow {
             .explained
             .iter()
             .map(|it| format!("; accept breaks in {} {}: {}", it.kind, it.field, it.reason));
-        let omitted = spec.mapping.omitted.iter().map(|(kind, reason)| format!("; omit {kind}: {reason}"));
-        let summary = format!("migrate {} from {} to {}", spec.selector, spec.source, spec.application);
-        Ok(Admission::new(std::iter::once(summary).chain(omitted).chain(accepted).collect::<String>())
-            .approval(APPROVAL_TTL))
+        let omitted = spec
+            .mapping
+            .omitted
+            .iter()
+            .map(|(kind, reason)| format!("; omit {kind}: {reason}"));
+        let summary = format!(
+            "migrate {} from {} to {}",
+            spec.selector, spec.source, spec.application
+        );
+        Ok(Admission::new(
+            std::iter::once(summary)
+                .chain(omitted)
+                .chain(accepted)
+                .collect::<String>(),
+        )
+        .approval(APPROVAL_TTL))
     }
 
     async fn run(
@@ -83,28 +108,53 @@ impl Workflow for MigrateWorkflow {
         step: MigrateStep,
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let (app, import) = (&ctx.app.clone(), import_name(&params.wave, &operation.metadata.uid));
+        let (app, import) = (
+            &ctx.app.clone(),
+            import_name(&params.wave, &operation.metadata.uid),
+        );
         if step == MigrateStep::Start {
-            let mut wave = require_wave(app, &params.wave, (&params.uid, params.generation), &READY).await?;
+            let mut wave =
+                require_wave(app, &params.wave, (&params.uid, params.generation), &READY).await?;
             (wave.status.import, wave.status.operation) = (import, operation.name().to_owned());
             return set_phase(ctx, wave, WavePhase::Migrating).map(|()| Progress::Done);
         }
         let wave = app.require::<WaveSpec>(&params.wave).await?;
         let session = Session::open(app, &wave.spec, &import).await?;
-        if matches!(step, MigrateStep::Hold | MigrateStep::FinalDelta | MigrateStep::Reconcile) {
+        if matches!(
+            step,
+            MigrateStep::Hold | MigrateStep::FinalDelta | MigrateStep::Reconcile
+        ) {
             require_not_paused(operation)?;
         }
         match step {
             MigrateStep::Hold => {
                 start_pause(operation);
-                session.target.set_state(ImportState::Held).await.map_err(failed)?;
-                if session.legacy.set_state(LegacyState::Sealed).await.map_err(failed)? > 0 {
+                session
+                    .target
+                    .set_state(ImportState::Held)
+                    .await
+                    .map_err(failed)?;
+                if session
+                    .legacy
+                    .set_state(LegacyState::Sealed)
+                    .await
+                    .map_err(failed)?
+                    > 0
+                {
                     return Ok(Progress::Waiting);
                 }
-                operation.status.log("held", "the legacy system has sealed the wave", Timestamp::now());
+                operation.status.log(
+                    "held",
+                    "the legacy system has sealed the wave",
+                    Timestamp::now(),
+                );
             }
             MigrateStep::Switch => {
-                session.target.set_state(ImportState::Live).await.map_err(failed)?;
+                session
+                    .target
+                    .set_state(ImportState::Live)
+                    .await
+                    .map_err(failed)?;
                 end_pause(operation, wave.spec.application.as_str());
             }
             MigrateStep::Release => set_phase(ctx, wave, WavePhase::Migrated)?,
@@ -124,13 +174,20 @@ impl Workflow for MigrateWorkflow {
     }
 
     async fn undo(ctx: &mut Context, params: &MigrateWave, step: MigrateStep) -> ApiResult<()> {
-        let (wave, import) =
-            (ctx.app.require::<WaveSpec>(&params.wave).await?, import_name(&params.wave, &ctx.operation_uid));
+        let (wave, import) = (
+            ctx.app.require::<WaveSpec>(&params.wave).await?,
+            import_name(&params.wave, &ctx.operation_uid),
+        );
         match step {
-            MigrateStep::Start if wave.status.import == import => set_phase(ctx, wave, WavePhase::Planned),
+            MigrateStep::Start if wave.status.import == import => {
+                set_phase(ctx, wave, WavePhase::Planned)
+            }
             MigrateStep::Preload => {
                 let target = Session::open(&ctx.app, &wave.spec, &import).await?.target;
-                target.set_state(ImportState::Discarded).await.map_err(failed)?;
+                target
+                    .set_state(ImportState::Discarded)
+                    .await
+                    .map_err(failed)?;
                 target.unload().await.map_err(failed)
             }
             // Before the point of no return, no unit can make the import live.
@@ -156,7 +213,10 @@ async fn transfer(
     mut reporter: Reporter,
 ) -> Result<Outcome, Error> {
     if step == MigrateStep::Preload {
-        session.spec.mapping.require_complete(&session.target.types().await?)?;
+        session
+            .spec
+            .mapping
+            .require_complete(&session.target.types().await?)?;
     }
     let stage = match step {
         MigrateStep::Preload | MigrateStep::Verify => "full",
@@ -165,19 +225,30 @@ async fn transfer(
     };
     let (extract, _dir) = session
         .legacy
-        .extract(&format!("{import}-{stage}"), progress.reconciled_through, &session.spec.mapping)
+        .extract(
+            &format!("{import}-{stage}"),
+            progress.reconciled_through,
+            &session.spec.mapping,
+        )
         .await?;
     if step == MigrateStep::Preload {
         session.target.set_state(ImportState::Loading).await?;
     }
-    if matches!(step, MigrateStep::Preload | MigrateStep::CatchUp | MigrateStep::FinalDelta) {
+    if matches!(
+        step,
+        MigrateStep::Preload | MigrateStep::CatchUp | MigrateStep::FinalDelta
+    ) {
         let report = load(&extract, &session.target, false, &mut reporter).await?;
-        let (read, loaded) =
-            report.iter().fold((0, 0), |(read, loaded), it| (read + it.read, loaded + it.loaded));
+        let (read, loaded) = report.iter().fold((0, 0), |(read, loaded), it| {
+            (read + it.read, loaded + it.loaded)
+        });
         progress.breaks.append(&mut reporter.breaks);
         if step == MigrateStep::Preload {
             if read == 0 {
-                return Err(Error(format!("the legacy system has no records for {}", session.spec.selector)));
+                return Err(Error(format!(
+                    "the legacy system has no records for {}",
+                    session.spec.selector
+                )));
             }
             progress.loaded = report;
         }
@@ -187,8 +258,14 @@ async fn transfer(
                 extract.position,
                 read - loaded
             );
-            return Ok(Outcome { progress, summary, ..Outcome::default() });
+            return Ok(Outcome {
+                progress,
+                summary,
+                ..Outcome::default()
+            });
         }
     }
-    session.reconcile(&extract, Scope::Takeover, progress, &mut reporter).await
+    session
+        .reconcile(&extract, Scope::Takeover, progress, &mut reporter)
+        .await
 }

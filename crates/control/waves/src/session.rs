@@ -47,7 +47,9 @@ pub(crate) async fn require_wave(
 ) -> ApiResult<Object<WaveSpec>> {
     let wave = app.require::<WaveSpec>(name).await?;
     if wave.metadata.uid != uid || wave.metadata.generation != generation {
-        return Err(rejected(format!("the wave {name} has changed since the request; request it again")));
+        return Err(rejected(format!(
+            "the wave {name} has changed since the request; request it again"
+        )));
     }
     if !phases.contains(&wave.status.phase) {
         return Err(rejected(format!(
@@ -60,15 +62,23 @@ pub(crate) async fn require_wave(
 
 /// Allows one wave at a time, because transfers between two held waves would wait for each other.
 pub(crate) fn require_no_other(ctx: &Context) -> ApiResult<()> {
-    let other = ctx
-        .active
-        .iter()
-        .find(|it| it.spec.target.kind == WaveSpec::PLURAL && it.status.state != OperationState::Awaiting);
-    other.map_or(Ok(()), |other| Err(rejected(format!("{} is running; wait for it", other.name()))))
+    let other = ctx.active.iter().find(|it| {
+        it.spec.target.kind == WaveSpec::PLURAL && it.status.state != OperationState::Awaiting
+    });
+    other.map_or(Ok(()), |other| {
+        Err(rejected(format!(
+            "{} is running; wait for it",
+            other.name()
+        )))
+    })
 }
 
 /// Stages a change of the wave's phase.
-pub(crate) fn set_phase(ctx: &mut Context, mut wave: Object<WaveSpec>, phase: WavePhase) -> ApiResult<()> {
+pub(crate) fn set_phase(
+    ctx: &mut Context,
+    mut wave: Object<WaveSpec>,
+    phase: WavePhase,
+) -> ApiResult<()> {
     wave.status.phase = phase;
     Ok(ctx.txn.save(&wave)?)
 }
@@ -85,13 +95,18 @@ pub(crate) fn progress_of(operation: &Operation) -> WaveProgress {
 /// Records that requests are held from the start of the current step.
 pub(crate) fn start_pause(operation: &mut Operation) {
     let held_at = operation.status.step.as_ref().map(|step| step.since);
-    operation.status.result = Some(json!(WaveProgress { held_at, ..progress_of(operation) }));
+    operation.status.result = Some(json!(WaveProgress {
+        held_at,
+        ..progress_of(operation)
+    }));
 }
 
 /// Records the end of the hold.
 pub(crate) fn end_pause(operation: &mut Operation, server: &str) {
     let (now, mut progress) = (Timestamp::now(), progress_of(operation));
-    let pause_ms = progress.held_at.map_or(0, |at| now.as_millisecond() - at.as_millisecond());
+    let pause_ms = progress
+        .held_at
+        .map_or(0, |at| now.as_millisecond() - at.as_millisecond());
     progress.pause_ms = Some(pause_ms);
     operation.status.result = Some(json!(progress));
     operation.status.log(
@@ -103,7 +118,11 @@ pub(crate) fn end_pause(operation: &mut Operation, server: &str) {
 
 /// Fails a step during which requests are held, if the operation was paused.
 pub(crate) fn require_not_paused(operation: &Operation) -> ApiResult<()> {
-    if operation.status.paused { Err(rejected("it was paused while requests were held")) } else { Ok(()) }
+    if operation.status.paused {
+        Err(rejected("it was paused while requests were held"))
+    } else {
+        Ok(())
+    }
 }
 
 /// Connections to both systems, for one import of a wave.
@@ -116,20 +135,41 @@ pub(crate) struct Session {
 impl Session {
     /// Sends nothing. Fails with the remedy if either side is not configured.
     pub(crate) async fn open(app: &App, spec: &WaveSpec, import: &str) -> ApiResult<Self> {
-        let (name, application) =
-            (&spec.application, app.require::<ApplicationSpec>(spec.application.as_str()).await?);
-        let access = application.spec.hooks.as_ref().and_then(|hooks| hooks.import.as_ref());
-        let access =
-            access.ok_or_else(|| rejected(format!("{name} has no import API; declare spec.hooks.import")))?;
+        let (name, application) = (
+            &spec.application,
+            app.require::<ApplicationSpec>(spec.application.as_str())
+                .await?,
+        );
+        let access = application
+            .spec
+            .hooks
+            .as_ref()
+            .and_then(|hooks| hooks.import.as_ref());
+        let access = access.ok_or_else(|| {
+            rejected(format!(
+                "{name} has no import API; declare spec.hooks.import"
+            ))
+        })?;
         let token = match &access.token_file {
-            Some(file) => read_token_file(file.as_ref())
-                .map_err(|error| rejected(format!("spec.hooks.import.token_file: {}", chain(&error))))?,
-            None => issue_application_token(app, &application, &access.token.request("dujiang-migration"))?,
+            Some(file) => read_token_file(file.as_ref()).map_err(|error| {
+                rejected(format!("spec.hooks.import.token_file: {}", chain(&error)))
+            })?,
+            None => issue_application_token(
+                app,
+                &application,
+                &access.token.request("dujiang-migration"),
+            )?,
         };
         let source = app.require::<ExternalSystemSpec>(&spec.source).await?.spec;
-        let backend = source.backend.filter(|backend| backend.legacy_of.as_ref() == Some(name));
-        let backend = backend
-            .ok_or_else(|| rejected(format!("set spec.backend.legacy_of of {} to {name}", spec.source)))?;
+        let backend = source
+            .backend
+            .filter(|backend| backend.legacy_of.as_ref() == Some(name));
+        let backend = backend.ok_or_else(|| {
+            rejected(format!(
+                "set spec.backend.legacy_of of {} to {name}",
+                spec.source
+            ))
+        })?;
         let client = || {
             Ok::<_, ApiError>(
                 anonymous_http_client(app.trust.ca.certificate())
@@ -138,19 +178,35 @@ impl Session {
                     .connect_timeout(CONNECT_TIMEOUT),
             )
         };
-        let adapter = vec![format!("http://{}", SocketAddr::from((source.address, backend.port)))];
+        let adapter = vec![format!(
+            "http://{}",
+            SocketAddr::from((source.address, backend.port))
+        )];
         let adapter = Endpoints::new(
-            client()?.read_timeout(LEGACY_READ_TIMEOUT).build().map_err(ApiError::internal)?,
+            client()?
+                .read_timeout(LEGACY_READ_TIMEOUT)
+                .build()
+                .map_err(ApiError::internal)?,
             adapter,
             None,
         );
         let (cache, mut hosts) = (app.cache(), app.hosts_nearest_first());
-        hosts.sort_by_key(|host| host.name().parse().is_ok_and(|name| !app.is_reporting(&name)));
+        hosts.sort_by_key(|host| {
+            host.name()
+                .parse()
+                .is_ok_and(|name| !app.is_reporting(&name))
+        });
         let gateways = hosts.iter().filter_map(|host| {
-            Some(host.spec.gateway_url(&cache.datacenters.get(&host.spec.dc)?.spec.gateway))
+            Some(
+                host.spec
+                    .gateway_url(&cache.datacenters.get(&host.spec.dc)?.spec.gateway),
+            )
         });
         let gateways = Endpoints::new(
-            client()?.timeout(GATEWAY_TIMEOUT).build().map_err(ApiError::internal)?,
+            client()?
+                .timeout(GATEWAY_TIMEOUT)
+                .build()
+                .map_err(ApiError::internal)?,
             gateways.collect(),
             Some(token),
         );
@@ -160,7 +216,14 @@ impl Session {
             .filter(|unit| unit.spec.application == *name)
             .map(|unit| unit.spec.slots.clone());
         let target = Target::new(gateways, units.collect(), import).map_err(failed)?;
-        Ok(Self { spec: spec.clone(), legacy: Legacy { adapter, selector: spec.selector.clone() }, target })
+        Ok(Self {
+            spec: spec.clone(),
+            legacy: Legacy {
+                adapter,
+                selector: spec.selector.clone(),
+            },
+            target,
+        })
     }
 
     /// Reconciles an extract. An unexplained break makes the outcome a failure.
@@ -182,13 +245,19 @@ impl Session {
                 progress.breaks.push(found);
             }
         }
-        let (read, is_failure) =
-            (result.counts.values().map(|(read, _)| read).sum::<u64>(), result.unexplained > 0);
+        let (read, is_failure) = (
+            result.counts.values().map(|(read, _)| read).sum::<u64>(),
+            result.unexplained > 0,
+        );
         let mut summary = format!(
             "{read} records up to position {}: {} unexplained and {} explained breaks",
             extract.position, result.unexplained, result.explained
         );
-        if let Some(first) = progress.breaks.iter().find(|it| it.explanation.is_none()).filter(|_| is_failure)
+        if let Some(first) = progress
+            .breaks
+            .iter()
+            .find(|it| it.explanation.is_none())
+            .filter(|_| is_failure)
         {
             summary = format!(
                 "{summary}; the first is {} {} {}: source {}, target {}",
@@ -198,14 +267,21 @@ impl Session {
         let mut verdicts = result.verdicts();
         if extract.is_delta {
             for verdict in &mut verdicts {
-                verdict.name.insert_str(0, &format!("delta up to {}: ", extract.position));
+                verdict
+                    .name
+                    .insert_str(0, &format!("delta up to {}: ", extract.position));
             }
         }
         if is_failure || !extract.is_delta {
             progress.reconciliation = result;
         }
         progress.reconciled_through = extract.position;
-        Ok(Outcome { progress, summary, verdicts, is_failure })
+        Ok(Outcome {
+            progress,
+            summary,
+            verdicts,
+            is_failure,
+        })
     }
 }
 
@@ -220,17 +296,34 @@ where
     F: Future<Output = Result<Outcome, Error>> + Send + 'static,
 {
     let step = operation.status.step.as_ref().map_or("", |step| &step.name);
-    let (key, progress) = (format!("{}/{step}", operation.metadata.uid), progress_of(operation));
-    let Outcome { progress, summary, verdicts, is_failure } =
-        match app.extension::<Jobs>().poll(key, |reporter| start(progress.clone(), reporter)).await {
-            JobState::Running(activity) => {
-                operation.status.result = Some(json!(WaveProgress { activity, ..progress }));
-                return Ok(Progress::Waiting);
-            }
-            JobState::Finished(result) => result.map_err(failed)?,
-        };
+    let (key, progress) = (
+        format!("{}/{step}", operation.metadata.uid),
+        progress_of(operation),
+    );
+    let Outcome {
+        progress,
+        summary,
+        verdicts,
+        is_failure,
+    } = match app
+        .extension::<Jobs>()
+        .poll(key, |reporter| start(progress.clone(), reporter))
+        .await
+    {
+        JobState::Running(activity) => {
+            operation.status.result = Some(json!(WaveProgress {
+                activity,
+                ..progress
+            }));
+            return Ok(Progress::Waiting);
+        }
+        JobState::Finished(result) => result.map_err(failed)?,
+    };
     let status = &mut operation.status;
-    status.result = Some(json!(WaveProgress { activity: String::new(), ..progress }));
+    status.result = Some(json!(WaveProgress {
+        activity: String::new(),
+        ..progress
+    }));
     status.log(event, &summary, Timestamp::now());
     if let Some(event) = status.events.last_mut() {
         event.rules = verdicts;

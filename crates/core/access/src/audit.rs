@@ -132,7 +132,18 @@ pub enum ChainError {
 impl Head {
     /// Builds the entry that follows this head.
     pub fn next(&self, event: AuditEvent) -> Entry {
-        let AuditEvent { at, user, via, from, action, object, before, after, approval, result } = event;
+        let AuditEvent {
+            at,
+            user,
+            via,
+            from,
+            action,
+            object,
+            before,
+            after,
+            approval,
+            result,
+        } = event;
         let mut entry = Entry {
             seq: self.seq + 1,
             at,
@@ -159,7 +170,10 @@ impl Head {
         }
         let first = self.seq == 0;
         if !first && entry.seq != self.seq + 1 {
-            return Err(ChainError::Gap { after: self.seq, found: entry.seq });
+            return Err(ChainError::Gap {
+                after: self.seq,
+                found: entry.seq,
+            });
         }
         if (!first || entry.seq == 1) && entry.previous != self.digest {
             return Err(ChainError::Replaced(entry.seq));
@@ -172,7 +186,10 @@ impl Head {
 impl Entry {
     /// The head of a chain that ends with this entry.
     pub fn head(&self) -> Head {
-        Head { seq: self.seq, digest: self.digest.clone() }
+        Head {
+            seq: self.seq,
+            digest: self.digest.clone(),
+        }
     }
 
     fn compute_digest(&self) -> String {
@@ -187,7 +204,9 @@ impl Entry {
 
 /// Reduces two versions of a document to their differing top-level fields, redacted.
 pub fn difference(before: Option<Value>, after: Option<Value>) -> (Option<Value>, Option<Value>) {
-    let (Some(Value::Object(mut old)), Some(Value::Object(mut new))) = (before.clone(), after.clone()) else {
+    let (Some(Value::Object(mut old)), Some(Value::Object(mut new))) =
+        (before.clone(), after.clone())
+    else {
         return (before.map(redact), after.map(redact));
     };
     let same: Vec<String> = old
@@ -199,22 +218,37 @@ pub fn difference(before: Option<Value>, after: Option<Value>) -> (Option<Value>
         old.remove(&name);
         new.remove(&name);
     }
-    (Some(redact(Value::Object(old))), Some(redact(Value::Object(new))))
+    (
+        Some(redact(Value::Object(old))),
+        Some(redact(Value::Object(new))),
+    )
 }
 
 /// Masks secrets, and replaces an oversized document by its size and digest.
 pub fn redact(value: Value) -> Value {
     let value = mask_secrets(value);
     let bytes = value.to_string().len();
-    if bytes <= DOCUMENT_BYTES_MAX { value } else { json!({"bytes": bytes, "digest": digest(&value)}) }
+    if bytes <= DOCUMENT_BYTES_MAX {
+        value
+    } else {
+        json!({"bytes": bytes, "digest": digest(&value)})
+    }
 }
 
 fn mask_secrets(value: Value) -> Value {
-    let is_secret = |name: &str| SECRETS.iter().any(|secret| name.to_lowercase().contains(secret));
+    let is_secret = |name: &str| {
+        SECRETS
+            .iter()
+            .any(|secret| name.to_lowercase().contains(secret))
+    };
     match value {
         Value::Object(fields) => {
             let fields = fields.into_iter().map(|(name, value)| {
-                let value = if is_secret(&name) { Value::from(MASK) } else { mask_secrets(value) };
+                let value = if is_secret(&name) {
+                    Value::from(MASK)
+                } else {
+                    mask_secrets(value)
+                };
                 (name, value)
             });
             Value::Object(fields.collect())
@@ -230,14 +264,27 @@ fn mask_urls(text: &str) -> String {
     let mut parts = text.split("://");
     let mut out = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        let end = part.find(|c: char| c.is_whitespace() || "\"'<>".contains(c)).unwrap_or(part.len());
+        let end = part
+            .find(|c: char| c.is_whitespace() || "\"'<>".contains(c))
+            .unwrap_or(part.len());
         let (url, rest) = part.split_at(end);
         let (authority, path) = url.split_at(url.find(['/', '?', '#']).unwrap_or(url.len()));
-        let (user, host) = authority.rsplit_once('@').map_or(("", authority), |(_, host)| ("***@", host));
+        let (user, host) = authority
+            .rsplit_once('@')
+            .map_or(("", authority), |(_, host)| ("***@", host));
         // A non-numeric port is the start of a password that contains a slash.
-        let is_port = |port: &str| port.ends_with(']') || port.bytes().all(|byte| byte.is_ascii_digit());
-        let host = if host.rsplit_once(':').is_none_or(|(_, port)| is_port(port)) { host } else { MASK };
-        let path = if path.len() > 1 { format!("{}{MASK}", &path[..1]) } else { path.to_owned() };
+        let is_port =
+            |port: &str| port.ends_with(']') || port.bytes().all(|byte| byte.is_ascii_digit());
+        let host = if host.rsplit_once(':').is_none_or(|(_, port)| is_port(port)) {
+            host
+        } else {
+            MASK
+        };
+        let path = if path.len() > 1 {
+            format!("{}{MASK}", &path[..1])
+        } else {
+            path.to_owned()
+        };
         // Writing to a string cannot fail.
         let _ = write!(out, "://{user}{host}{path}{rest}");
     }
@@ -250,7 +297,10 @@ fn stringify_floats(value: Value) -> Value {
         Value::Number(number) if number.is_f64() => Value::from(number.to_string()),
         Value::Array(items) => items.into_iter().map(stringify_floats).collect(),
         Value::Object(fields) => Value::Object(
-            fields.into_iter().map(|(name, value)| (name, stringify_floats(value))).collect::<Map<_, _>>(),
+            fields
+                .into_iter()
+                .map(|(name, value)| (name, stringify_floats(value)))
+                .collect::<Map<_, _>>(),
         ),
         other => other,
     }
@@ -366,18 +416,30 @@ mod tests {
         let mut first = valid[0].clone();
         first.previous = "sha256:00".to_owned();
         first.digest = first.compute_digest();
-        assert_eq!(check(&[first]), Err(ChainError::Replaced(1)), "entry 1 has no predecessor");
+        assert_eq!(
+            check(&[first]),
+            Err(ChainError::Replaced(1)),
+            "entry 1 has no predecessor"
+        );
     }
 
     #[test]
     fn difference_is_redacted() {
-        let record =
-            |port: u16, password: &str| json!({"name": "x", "spec": {"port": port}, "password": password});
+        let record = |port: u16, password: &str| json!({"name": "x", "spec": {"port": port}, "password": password});
         let (before, after) = difference(Some(record(1, "old")), Some(record(2, "new")));
         assert_eq!(before, Some(json!({"spec": {"port": 1}, "password": MASK})));
         assert_eq!(after, Some(json!({"spec": {"port": 2}, "password": MASK})));
-        let (before, after) = difference(None, Some(json!({"env": [{"API_TOKEN": "x", "LANG": "C"}]})));
-        assert_eq!((before, after), (None, Some(json!({"env": [{"API_TOKEN": MASK, "LANG": "C"}]}))));
+        let (before, after) = difference(
+            None,
+            Some(json!({"env": [{"API_TOKEN": "x", "LANG": "C"}]})),
+        );
+        assert_eq!(
+            (before, after),
+            (
+                None,
+                Some(json!({"env": [{"API_TOKEN": MASK, "LANG": "C"}]}))
+            )
+        );
         let (_, long) = difference(None, Some(Value::from("x".repeat(DOCUMENT_BYTES_MAX))));
         assert_eq!(long.unwrap()["bytes"], DOCUMENT_BYTES_MAX + 2);
     }
@@ -385,9 +447,18 @@ mod tests {
     #[test]
     fn masks_url_credentials() {
         for (url, expected) in [
-            ("https://hooks.corp.example/services/T0/B0/Xyz", "https://hooks.corp.example/***"),
-            ("https://hooks.corp.example?key=Xyz", "https://hooks.corp.example?***"),
-            ("smtp://li:p@ss@mail.corp.example:587", "smtp://***@mail.corp.example:587"),
+            (
+                "https://hooks.corp.example/services/T0/B0/Xyz",
+                "https://hooks.corp.example/***",
+            ),
+            (
+                "https://hooks.corp.example?key=Xyz",
+                "https://hooks.corp.example?***",
+            ),
+            (
+                "smtp://li:p@ss@mail.corp.example:587",
+                "smtp://***@mail.corp.example:587",
+            ),
             (
                 "postgres://li:Xyz@10.0.0.1/app and http://a/b c",
                 "postgres://***@10.0.0.1/*** and http://a/*** c",
@@ -396,7 +467,10 @@ mod tests {
             ("http://li:p/ss@mail.corp.example", "http://***/***"),
             ("/v1/accounts/", "/v1/accounts/"),
         ] {
-            assert_eq!(redact(json!({"alerts": [url]})), json!({"alerts": [expected]}));
+            assert_eq!(
+                redact(json!({"alerts": [url]})),
+                json!({"alerts": [expected]})
+            );
         }
     }
 }

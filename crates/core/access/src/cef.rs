@@ -12,7 +12,18 @@ pub fn line(entry: &Entry, host: &str, version: &str) -> String {
     let denied = ![DONE, AWAITING, STARTED].contains(&&*entry.result);
     // Lower is more severe in syslog, higher in CEF.
     let (warning, severity) = if denied { (4, 6) } else { (5, 3) };
-    let Entry { seq, at, user, from, action, object, result, approval, digest, .. } = entry;
+    let Entry {
+        seq,
+        at,
+        user,
+        from,
+        action,
+        object,
+        result,
+        approval,
+        digest,
+        ..
+    } = entry;
     let mut extension = String::new();
     let mut add = |key: &str, value: &str| {
         let _ = write!(extension, " {key}={}", escaped(value, &['\\', '=']));
@@ -91,7 +102,10 @@ mod tests {
     #[test]
     fn denial_is_warning_and_input_is_escaped() {
         let denied = line(&entry("identity.forbidden", "a\nCEF:0|x=\\"), "demo", "1.0");
-        assert!(denied.starts_with("<108>1 ") && denied.contains("|6|rt="), "{denied}");
+        assert!(
+            denied.starts_with("<108>1 ") && denied.contains("|6|rt="),
+            "{denied}"
+        );
         assert!(denied.contains("suser=a\\nCEF:0|x\\=\\\\ src="), "{denied}");
         assert_eq!(denied.lines().count(), 1);
     }

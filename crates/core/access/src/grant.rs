@@ -14,7 +14,12 @@ use utoipa::{PartialSchema, ToSchema};
 use crate::Role;
 
 /// Roles that can be scoped.
-const SCOPED_ROLES: [Role; 4] = [Role::Operator, Role::Approver, Role::Member, Role::TenantAdmin];
+const SCOPED_ROLES: [Role; 4] = [
+    Role::Operator,
+    Role::Approver,
+    Role::Member,
+    Role::TenantAdmin,
+];
 
 /// A role with its scope, written `operator`, `operator@chengdu-1` or `member@emei-loans`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -29,7 +34,8 @@ pub struct Grant {
 impl Grant {
     /// True if `grants` contains this grant or the same role globally.
     pub fn is_implied_by(&self, grants: &BTreeSet<Self>) -> bool {
-        grants.contains(self) || !self.role.is_tenant_role() && grants.contains(&Self::from(self.role))
+        grants.contains(self)
+            || !self.role.is_tenant_role() && grants.contains(&Self::from(self.role))
     }
 
     /// The tenant, project or environment of a tenant role.
@@ -40,7 +46,11 @@ impl Grant {
     /// The store key of the scope.
     pub fn scope_key(&self) -> Option<String> {
         let scope = self.scope.as_deref()?;
-        if self.role.is_tenant_role() { tenancy::scope_key(scope) } else { Some(DataCenterSpec::key(scope)) }
+        if self.role.is_tenant_role() {
+            tenancy::scope_key(scope)
+        } else {
+            Some(DataCenterSpec::key(scope))
+        }
     }
 }
 
@@ -63,17 +73,26 @@ impl FromStr for Grant {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let Some((role, scope)) = text.split_once('@') else { return text.parse().map(Role::into) };
+        let Some((role, scope)) = text.split_once('@') else {
+            return text.parse().map(Role::into);
+        };
         let role: Role = role.parse()?;
         if !SCOPED_ROLES.contains(&role) {
             let which = SCOPED_ROLES.map(Role::as_str).join(", ");
-            return Err(format!("{role} is a global role; only {which} can be scoped"));
+            return Err(format!(
+                "{role} is a global role; only {which} can be scoped"
+            ));
         }
         check_name(scope).map_err(|error| error.to_string())?;
-        let grant = Self { role, scope: Some(scope.to_owned()) };
+        let grant = Self {
+            role,
+            scope: Some(scope.to_owned()),
+        };
         match grant.scope_key() {
             Some(_) => Ok(grant),
-            None => Err(format!("{scope} is not the name of a tenant, project or environment")),
+            None => Err(format!(
+                "{scope} is not the name of a tenant, project or environment"
+            )),
         }
     }
 }
@@ -106,8 +125,14 @@ mod tests {
 
     #[test]
     fn round_trips() {
-        let at = Grant { role: Role::Operator, scope: Some("chengdu-1".to_owned()) };
-        for (text, grant) in [("auditor", Role::Auditor.into()), ("operator@chengdu-1", at)] {
+        let at = Grant {
+            role: Role::Operator,
+            scope: Some("chengdu-1".to_owned()),
+        };
+        for (text, grant) in [
+            ("auditor", Role::Auditor.into()),
+            ("operator@chengdu-1", at),
+        ] {
             assert_eq!(text.parse(), Ok(grant.clone()));
             assert_eq!(grant.to_string(), text);
             assert_eq!(serde_json::to_value(&grant).unwrap(), text);
@@ -118,8 +143,14 @@ mod tests {
     #[test]
     fn rejects_invalid_grants() {
         let reason = |text: &str| text.parse::<Grant>().unwrap_err();
-        for role in Role::ALL.into_iter().filter(|role| !SCOPED_ROLES.contains(role)) {
-            assert!(reason(&format!("{role}@chengdu-1")).contains("only operator, approver"), "{role}");
+        for role in Role::ALL
+            .into_iter()
+            .filter(|role| !SCOPED_ROLES.contains(role))
+        {
+            assert!(
+                reason(&format!("{role}@chengdu-1")).contains("only operator, approver"),
+                "{role}"
+            );
         }
         assert!(reason("root@chengdu-1").contains("is not a role"));
         assert!(reason("member@emei-loans-dev-web").contains("not the name of a tenant"));

@@ -28,13 +28,18 @@ impl LoginFailures {
     #[must_use]
     pub fn with_failure(self, now: Timestamp) -> Self {
         let count = if self.is_expired(now) { 0 } else { self.count };
-        Self { count: count.saturating_add(1), last: Some(now) }
+        Self {
+            count: count.saturating_add(1),
+            last: Some(now),
+        }
     }
 
     /// End of the lockout; `None` if a login may be attempted.
     pub fn locked_until(self, now: Timestamp) -> Option<Timestamp> {
         let beyond = self.count.checked_sub(FREE_ATTEMPTS)?.checked_sub(1)?;
-        let doubled = 2_i32.checked_pow(beyond).and_then(|times| LOCKOUT_MIN.checked_mul(times));
+        let doubled = 2_i32
+            .checked_pow(beyond)
+            .and_then(|times| LOCKOUT_MIN.checked_mul(times));
         let until = self.last? + doubled.unwrap_or(LOCKOUT_MAX).min(LOCKOUT_MAX);
         (now < until).then_some(until)
     }
@@ -61,10 +66,21 @@ mod tests {
             waits.push(until.duration_since(now).as_secs());
             now = until;
         }
-        assert_eq!(waits, [0, 0, 0, 0, 15, 30, 60, 120, 240, 480, 900, 900, 900]);
+        assert_eq!(
+            waits,
+            [0, 0, 0, 0, 15, 30, 60, 120, 240, 480, 900, 900, 900]
+        );
         let tomorrow = now + RESET_AFTER;
         assert!(failures.is_expired(tomorrow));
         assert_eq!(failures.with_failure(tomorrow).count, 1);
-        assert_eq!(LoginFailures { count: u32::MAX, last: Some(now) }.with_failure(now).count, u32::MAX);
+        assert_eq!(
+            LoginFailures {
+                count: u32::MAX,
+                last: Some(now)
+            }
+            .with_failure(now)
+            .count,
+            u32::MAX
+        );
     }
 }

@@ -13,7 +13,9 @@ const BLOCKLIST: &str = include_str!("common-passwords.txt");
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PasswordError {
     /// Too short.
-    #[error("the password must have at least {CHARACTERS_MIN} characters; use a passphrase of several words")]
+    #[error(
+        "the password must have at least {CHARACTERS_MIN} characters; use a passphrase of several words"
+    )]
     Short,
     /// Too long.
     #[error("the password must have at most {BYTES_MAX} bytes")]
@@ -80,7 +82,10 @@ mod tests {
             assert_eq!(validate("zhangwei", password), expected, "{password}");
         }
         assert_eq!(validate("li", "a little of everything"), Ok(()));
-        assert_eq!(validate("li", &"abcdefgh".repeat(40)), Err(PasswordError::Long));
+        assert_eq!(
+            validate("li", &"abcdefgh".repeat(40)),
+            Err(PasswordError::Long)
+        );
     }
 
     #[test]

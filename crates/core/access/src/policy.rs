@@ -20,7 +20,8 @@ use crate::{Action, Grant, Role};
 
 /// The built-in policies, named by their `@id`.
 static BUILT_IN: LazyLock<PolicySet> = LazyLock::new(|| {
-    parser::parse(include_str!("policies.cedar"), |_, id| id.to_owned()).expect("built-in policies are valid")
+    parser::parse(include_str!("policies.cedar"), |_, id| id.to_owned())
+        .expect("built-in policies are valid")
 });
 
 /// Policies that remain in effect when the custom policies are invalid.
@@ -62,7 +63,10 @@ pub enum Denial {
 impl Denial {
     fn not_permitted(grants: &BTreeSet<Grant>, action: Action) -> Self {
         let roles: Vec<String> = grants.iter().map(Grant::to_string).collect();
-        Self::NotPermitted { action, roles: roles.join(", ") }
+        Self::NotPermitted {
+            action,
+            roles: roles.join(", "),
+        }
     }
 }
 
@@ -86,26 +90,43 @@ impl Policies {
     /// The built-in policies plus custom Cedar source.
     pub fn with_custom(custom: &str) -> Result<Self, PolicyError> {
         with_large_stack(|| {
-            let named = |n, id: &str| if id.is_empty() { format!("{n}") } else { format!("{n} ({id})") };
+            let named = |n, id: &str| {
+                if id.is_empty() {
+                    format!("{n}")
+                } else {
+                    format!("{n} ({id})")
+                }
+            };
             let custom = parser::parse(custom, named)?;
             let mut all = BUILT_IN.clone();
-            all.merge(&custom, false).map_err(|error| PolicyError::without_position(&error))?;
+            all.merge(&custom, false)
+                .map_err(|error| PolicyError::without_position(&error))?;
             Self::new(all)
         })
     }
 
     /// Fallback for invalid custom policies: permits only self-service, and names `reason` in each denial.
     pub fn fail_closed(reason: String) -> Self {
-        let remains =
-            |policy: &&Policy| policy.annotation("id").is_some_and(|id| FAIL_CLOSED_POLICIES.contains(&id));
+        let remains = |policy: &&Policy| {
+            policy
+                .annotation("id")
+                .is_some_and(|id| FAIL_CLOSED_POLICIES.contains(&id))
+        };
         let remaining = PolicySet::from_policies(BUILT_IN.policies().filter(remains).cloned());
-        let remaining =
-            Self::new(remaining.expect("policy IDs are unique")).expect("built-in policies are valid");
-        Self { load_error: Some(reason), ..remaining }
+        let remaining = Self::new(remaining.expect("policy IDs are unique"))
+            .expect("built-in policies are valid");
+        Self {
+            load_error: Some(reason),
+            ..remaining
+        }
     }
 
     fn new(exact: PolicySet) -> Result<Self, PolicyError> {
-        Ok(Self { any_scope: any_scope::rewrite(&exact)?, exact, load_error: None })
+        Ok(Self {
+            any_scope: any_scope::rewrite(&exact)?,
+            exact,
+            load_error: None,
+        })
     }
 
     /// Authorizes an action on a known target.
@@ -117,9 +138,14 @@ impl Policies {
         object: &Object,
     ) -> Result<(), Denial> {
         let indeterminate = |reason| Denial::Indeterminate { action, reason };
-        let user = schema::user(user, &effective_roles(grants, object), &roles_in_any_scope(grants));
+        let user = schema::user(
+            user,
+            &effective_roles(grants, object),
+            &roles_in_any_scope(grants),
+        );
         let context = schema::object(object).and_then(|object| RequestContext::new(user, object));
-        let response = context.and_then(|context| with_large_stack(|| context.evaluate(&self.exact, action)));
+        let response =
+            context.and_then(|context| with_large_stack(|| context.evaluate(&self.exact, action)));
         let response = response.map_err(indeterminate)?;
         match response.diagnostics().errors().next() {
             Some(error) => Err(indeterminate(error.to_string())),
@@ -172,13 +198,21 @@ impl Policies {
 
     /// True if a `permit` policy depends on unknown attributes of the object.
     fn may_permit(&self, response: &Response) -> bool {
-        response.diagnostics().errors().any(|AuthorizationError::PolicyEvaluationError(error)| {
-            let policy = self.any_scope.policy(error.policy_id());
-            policy.is_some_and(|policy| policy.effect() == Effect::Permit)
-        })
+        response
+            .diagnostics()
+            .errors()
+            .any(|AuthorizationError::PolicyEvaluationError(error)| {
+                let policy = self.any_scope.policy(error.policy_id());
+                policy.is_some_and(|policy| policy.effect() == Effect::Permit)
+            })
     }
 
-    fn to_result(&self, response: &Response, grants: &BTreeSet<Grant>, action: Action) -> Result<(), Denial> {
+    fn to_result(
+        &self,
+        response: &Response,
+        grants: &BTreeSet<Grant>,
+        action: Action,
+    ) -> Result<(), Denial> {
         if response.decision() == Decision::Allow {
             return Ok(());
         }
@@ -186,7 +220,10 @@ impl Policies {
             return Err(Denial::Indeterminate { action, reason });
         }
         Err(match response.diagnostics().reason().next() {
-            Some(policy) => Denial::Forbidden { action, policy: policy.to_string() },
+            Some(policy) => Denial::Forbidden {
+                action,
+                policy: policy.to_string(),
+            },
             None => Denial::not_permitted(grants, action),
         })
     }
@@ -203,8 +240,12 @@ fn any_scope_contexts(
     kind: Option<(&str, AccessClass)>,
 ) -> Result<Vec<RequestContext>, String> {
     let held = roles_in_any_scope(grants);
-    let context =
-        |roles| RequestContext::new(schema::user(user, &roles, &held), schema::unknown_object(kind)?);
+    let context = |roles| {
+        RequestContext::new(
+            schema::user(user, &roles, &held),
+            schema::unknown_object(kind)?,
+        )
+    };
     role_combinations(grants).into_iter().map(context).collect()
 }
 
@@ -218,24 +259,38 @@ fn effective_roles(grants: &BTreeSet<Grant>, object: &Object) -> BTreeSet<Role> 
     let holds = |role, scope| Grant { role, scope }.is_implied_by(grants);
     let contains_object = |scope: &str| {
         object.class == AccessClass::Catalog
-            || object.owner.as_deref().is_some_and(|owner| tenancy::is_within(owner, scope))
+            || object
+                .owner
+                .as_deref()
+                .is_some_and(|owner| tenancy::is_within(owner, scope))
     };
     let applies = |grant: &&Grant| match &object.data_centers {
         _ if grant.role.is_tenant_role() => grant.tenant_scope().is_some_and(contains_object),
         none if none.is_empty() => holds(grant.role, None),
-        data_centers => data_centers.iter().all(|dc| holds(grant.role, Some(dc.to_string()))),
+        data_centers => data_centers
+            .iter()
+            .all(|dc| holds(grant.role, Some(dc.to_string()))),
     };
-    grants.iter().filter(applies).map(|grant| grant.role).collect()
+    grants
+        .iter()
+        .filter(applies)
+        .map(|grant| grant.role)
+        .collect()
 }
 
 /// The global roles combined with every subset of the scoped roles.
 fn role_combinations(grants: &BTreeSet<Grant>) -> Vec<BTreeSet<Role>> {
     let global = effective_roles(grants, &Object::default());
-    let scoped = grants.iter().filter(|grant| grant.scope.is_some() && !global.contains(&grant.role));
+    let scoped = grants
+        .iter()
+        .filter(|grant| grant.scope.is_some() && !global.contains(&grant.role));
     let scoped: BTreeSet<Role> = scoped.map(|grant| grant.role).collect();
     let mut sets = vec![global.clone()];
     for role in scoped {
-        let with: Vec<_> = sets.iter().map(|set| set.iter().copied().chain([role]).collect()).collect();
+        let with: Vec<_> = sets
+            .iter()
+            .map(|set| set.iter().copied().chain([role]).collect())
+            .collect();
         sets.extend(with);
     }
     sets

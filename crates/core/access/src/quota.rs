@@ -39,7 +39,9 @@ impl AuditQuota {
     pub fn try_acquire(&mut self, now: Timestamp) -> Result<(), SignedDuration> {
         let wait = self.limiter.retry_after(AUDIT_ENTRIES, since_epoch(now));
         self.limiter.try_acquire(AUDIT_ENTRIES, since_epoch(now));
-        wait.map_or(Ok(()), |wait| Err(wait.try_into().unwrap_or(SignedDuration::MAX)))
+        wait.map_or(Ok(()), |wait| {
+            Err(wait.try_into().unwrap_or(SignedDuration::MAX))
+        })
     }
 
     /// Returns a reservation that was not used.
@@ -49,12 +51,19 @@ impl AuditQuota {
 
     /// Returns true if the denial gets its own entry; otherwise counts it for the summary.
     pub fn record_denial(&mut self, event: &AuditEvent) -> bool {
-        if self.last.is_none() && self.limiter.try_acquire(AUDIT_ENTRIES, since_epoch(event.at)) {
+        if self.last.is_none()
+            && self
+                .limiter
+                .try_acquire(AUDIT_ENTRIES, since_epoch(event.at))
+        {
             return true;
         }
         let denial = format!("{} {} {}", event.user, event.action, event.result);
         let is_known = self.suppressed.contains_key(&denial) || self.suppressed.len() < COUNTED_MAX;
-        *self.suppressed.entry(if is_known { denial } else { OTHERS.to_owned() }).or_default() += 1;
+        *self
+            .suppressed
+            .entry(if is_known { denial } else { OTHERS.to_owned() })
+            .or_default() += 1;
         self.last = Some(event.clone());
         false
     }
@@ -65,7 +74,11 @@ impl AuditQuota {
             return None;
         }
         let after = json!({"denials": mem::take(&mut self.suppressed)});
-        self.last.take().map(|last| AuditEvent { at: now, after, ..last })
+        self.last.take().map(|last| AuditEvent {
+            at: now,
+            after,
+            ..last
+        })
     }
 
     /// True if the quota is unused and can be dropped.
@@ -101,10 +114,16 @@ mod tests {
         let mut quota = AuditQuota::default();
         let (mut individual, mut summaries, mut summary) = (0, 0, 0);
         let mut summarize = |quota: &mut AuditQuota, now: Timestamp| {
-            let Some(event) = quota.take_summary(now) else { return };
+            let Some(event) = quota.take_summary(now) else {
+                return;
+            };
             summaries += 1;
-            summary +=
-                event.after["denials"].as_object().unwrap().values().filter_map(Value::as_u64).sum::<u64>();
+            summary += event.after["denials"]
+                .as_object()
+                .unwrap()
+                .values()
+                .filter_map(Value::as_u64)
+                .sum::<u64>();
         };
         let seconds = 24 * 60 * 60;
         for second in 0..seconds {
@@ -117,14 +136,23 @@ mod tests {
             }
         }
         summarize(&mut quota, Timestamp::from_second(seconds + 60).unwrap());
-        assert_eq!(individual + summary, 2 * 24 * 60 * 60, "every denial is counted");
-        assert!(individual + summaries < 2_000, "{individual} and {summaries} entries");
+        assert_eq!(
+            individual + summary,
+            2 * 24 * 60 * 60,
+            "every denial is counted"
+        );
+        assert!(
+            individual + summaries < 2_000,
+            "{individual} and {summaries} entries"
+        );
     }
 
     #[test]
     fn throttles_changes_and_refunds() {
         let (mut quota, now) = (AuditQuota::default(), Timestamp::UNIX_EPOCH);
-        let taken = (0..1_000).filter(|_| quota.try_acquire(now).is_ok()).count();
+        let taken = (0..1_000)
+            .filter(|_| quota.try_acquire(now).is_ok())
+            .count();
         assert_eq!(taken, 500);
         assert_eq!(quota.try_acquire(now), Err(SignedDuration::from_mins(1)));
         quota.refund();
@@ -137,7 +165,9 @@ mod tests {
             json!({"denials": {"li audit.read identity.forbidden": 1}})
         );
         assert!(
-            quota.take_summary(later + SignedDuration::from_hours(1)).is_none(),
+            quota
+                .take_summary(later + SignedDuration::from_hours(1))
+                .is_none(),
             "the summary is emitted once"
         );
     }
@@ -148,9 +178,19 @@ mod tests {
         let failed = |n: u32| denial(&format!("name-{n}"), Action::SessionsCreate, now);
         assert_eq!(quota_key(&failed(1)), quota_key(&failed(2)));
         assert_eq!(quota_key(&denial("li", Action::AuditRead, now)), "li");
-        assert_eq!((0..10_000).filter(|n| quota.record_denial(&failed(*n))).count(), 500);
-        let summary = quota.take_summary(now + SignedDuration::from_mins(1)).unwrap();
+        assert_eq!(
+            (0..10_000)
+                .filter(|n| quota.record_denial(&failed(*n)))
+                .count(),
+            500
+        );
+        let summary = quota
+            .take_summary(now + SignedDuration::from_mins(1))
+            .unwrap();
         let counts = summary.after["denials"].as_object().unwrap();
-        assert_eq!((counts.len(), &counts[OTHERS]), (COUNTED_MAX + 1, &json!(9_500 - COUNTED_MAX)));
+        assert_eq!(
+            (counts.len(), &counts[OTHERS]),
+            (COUNTED_MAX + 1, &json!(9_500 - COUNTED_MAX))
+        );
     }
 }

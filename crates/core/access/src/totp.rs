@@ -53,7 +53,8 @@ impl Secret {
         mac.update(&period.to_be_bytes());
         let hash = mac.finalize().into_bytes();
         let at = usize::from(hash[hash.len() - 1] & 0xF);
-        let number = u32::from_be_bytes([hash[at], hash[at + 1], hash[at + 2], hash[at + 3]]) & 0x7FFF_FFFF;
+        let number =
+            u32::from_be_bytes([hash[at], hash[at + 1], hash[at + 2], hash[at + 3]]) & 0x7FFF_FFFF;
         let digits = format!("{number:010}");
         digits[digits.len() - DIGITS..].to_owned()
     }
@@ -69,8 +70,13 @@ impl TryFrom<String> for Secret {
     type Error = &'static str;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
-        let bytes = BASE32_NOPAD.decode(text.as_bytes()).map_err(|_| "the TOTP secret must be base32")?;
-        bytes.try_into().map(Self).map_err(|_| "the TOTP secret must have 20 bytes")
+        let bytes = BASE32_NOPAD
+            .decode(text.as_bytes())
+            .map_err(|_| "the TOTP secret must be base32")?;
+        bytes
+            .try_into()
+            .map(Self)
+            .map_err(|_| "the TOTP secret must have 20 bytes")
     }
 }
 
@@ -118,7 +124,11 @@ mod tests {
             (3_059, 100, None),
             (3_060, 0, None),
         ] {
-            assert_eq!(secret.verify(&typed, at(second), last), accepted, "{second} {last}");
+            assert_eq!(
+                secret.verify(&typed, at(second), last),
+                accepted,
+                "{second} {last}"
+            );
         }
         assert_eq!(secret.verify("", at(3_000), 0), None);
     }
@@ -128,7 +138,9 @@ mod tests {
         let secret = Secret::new(*b"12345678901234567890");
         let uri = secret.uri("demo", "li");
         assert!(
-            uri.starts_with("otpauth://totp/Dujiang%20demo:li?secret=GEZDGNBVGY3TQOJQGEZDGNBVGY3TQOJQ&"),
+            uri.starts_with(
+                "otpauth://totp/Dujiang%20demo:li?secret=GEZDGNBVGY3TQOJQGEZDGNBVGY3TQOJQ&"
+            ),
             "{uri}"
         );
         let json = serde_json::to_string(&secret).unwrap();

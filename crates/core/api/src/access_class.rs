@@ -36,6 +36,9 @@ impl AccessClass {
 
     /// Whether a resource belongs to the tenant in its name; see [`crate::tenancy`].
     pub fn is_tenant_owned(self) -> bool {
-        matches!(self, Self::TenantAccount | Self::TenantPolicy | Self::TenantWorkload)
+        matches!(
+            self,
+            Self::TenantAccount | Self::TenantPolicy | Self::TenantWorkload
+        )
     }
 }

@@ -35,7 +35,10 @@ impl ReportsSpec {
     /// Returns the validation errors, each starting with the field's name.
     pub fn validate(&self) -> Vec<String> {
         let is_word = |text: &str| {
-            !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_'))
+            !text.is_empty()
+                && text
+                    .chars()
+                    .all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_'))
         };
         let mut errors = self.token.validate();
         for (index, ReportSpec { name, path, .. }) in self.items.iter().enumerate() {
@@ -45,7 +48,10 @@ impl ReportsSpec {
                 ));
             }
             // The path is appended to a gateway's URL, so it must not be able to change the host or the query.
-            if !path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_word)) {
+            if !path
+                .strip_prefix('/')
+                .is_some_and(|rest| rest.split('/').all(is_word))
+            {
                 errors.push(format!(
                     "items[{index}].path: {path:?} must be an absolute path of letters, digits, - and _"
                 ));
@@ -73,7 +79,10 @@ pub enum Text {
 impl Text {
     /// Text in English and Chinese.
     pub fn new(en: impl Into<String>, zh: impl Into<String>) -> Self {
-        Self::Localized { en: en.into(), zh: zh.into() }
+        Self::Localized {
+            en: en.into(),
+            zh: zh.into(),
+        }
     }
 
     /// The English text.
@@ -158,7 +167,12 @@ mod tests {
                 path: path.into(),
                 parameters: vec![],
             };
-            ReportsSpec { items: paths.iter().map(item).collect(), ..ReportsSpec::default() }.validate().len()
+            ReportsSpec {
+                items: paths.iter().map(item).collect(),
+                ..ReportsSpec::default()
+            }
+            .validate()
+            .len()
         };
         assert_eq!(errors(&["/v1/reports/a"]), 0);
         assert_eq!(errors(&["/a", "/b"]), 1);

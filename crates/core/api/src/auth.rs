@@ -46,10 +46,15 @@ impl AuthSpec {
         let mut errors = Vec::new();
         if self.issuer.starts_with("https://") {
             if self.ca_file.is_none() {
-                errors.push("ca_file: is required to verify the provider's TLS certificate".to_owned());
+                errors.push(
+                    "ca_file: is required to verify the provider's TLS certificate".to_owned(),
+                );
             }
         } else if !is_loopback_url(&self.issuer) {
-            errors.push(format!("issuer: {:?} must start with https://", self.issuer));
+            errors.push(format!(
+                "issuer: {:?} must start with https://",
+                self.issuer
+            ));
         }
         if self.audience.is_empty() {
             errors.push("audience: must not be empty".to_owned());
@@ -69,7 +74,9 @@ impl AuthSpec {
 
 /// True for `http://ADDRESS:PORT[/PATH]` with a loopback address: the only URLs trusted without TLS.
 pub fn is_loopback_url(url: &str) -> bool {
-    let address = url.strip_prefix("http://").and_then(|rest| rest.split('/').next()?.parse().ok());
+    let address = url
+        .strip_prefix("http://")
+        .and_then(|rest| rest.split('/').next()?.parse().ok());
     address.is_some_and(|address: SocketAddr| address.ip().is_loopback())
 }
 
@@ -103,7 +110,10 @@ impl AppTokenRequest {
         Self {
             subject: subject.to_owned(),
             scopes: scopes.iter().map(|&scope| scope.to_owned()).collect(),
-            claims: claims.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect(),
+            claims: claims
+                .iter()
+                .map(|&(name, value)| (name.to_owned(), value.to_owned()))
+                .collect(),
             ttl_s: TOKEN_TTL_S_MAX,
         }
     }
@@ -111,20 +121,31 @@ impl AppTokenRequest {
     /// Returns the first validation error, starting with the field's name.
     pub fn validate(&self) -> Result<(), String> {
         if serde_json::to_vec(self).map_or(true, |json| json.len() > CLAIM_BYTES_MAX) {
-            return Err(format!("claims: subject, scopes and claims exceed {CLAIM_BYTES_MAX} bytes"));
+            return Err(format!(
+                "claims: subject, scopes and claims exceed {CLAIM_BYTES_MAX} bytes"
+            ));
         }
         if self.subject.is_empty() {
             return Err("subject: must not be empty".to_owned());
         }
-        let is_scope = |scope: &str| !scope.is_empty() && scope.bytes().all(|byte| byte.is_ascii_graphic());
+        let is_scope =
+            |scope: &str| !scope.is_empty() && scope.bytes().all(|byte| byte.is_ascii_graphic());
         if let Some(scope) = self.scopes.iter().find(|scope| !is_scope(scope)) {
-            return Err(format!("scopes: {scope:?} must be printable ASCII without spaces"));
+            return Err(format!(
+                "scopes: {scope:?} must be printable ASCII without spaces"
+            ));
         }
-        if let Some(name) = RESERVED_CLAIMS.iter().find(|name| self.claims.contains_key(**name)) {
+        if let Some(name) = RESERVED_CLAIMS
+            .iter()
+            .find(|name| self.claims.contains_key(**name))
+        {
             return Err(format!("claims: {name} is set by the issuer; remove it"));
         }
         if !(1..=TOKEN_TTL_S_MAX).contains(&self.ttl_s) {
-            return Err(format!("ttl_s: {} is not between 1 and {TOKEN_TTL_S_MAX}", self.ttl_s));
+            return Err(format!(
+                "ttl_s: {} is not between 1 and {TOKEN_TTL_S_MAX}",
+                self.ttl_s
+            ));
         }
         Ok(())
     }
@@ -148,9 +169,12 @@ mod tests {
     #[test]
     fn plain_http_is_trusted_only_on_loopback() {
         assert!(is_loopback_url("http://127.0.0.1:80/realm") && is_loopback_url("http://[::1]:80"));
-        for url in
-            ["http://10.0.0.1:80", "http://127.0.0.1:80@evil.example", "http://127.0.0.1.evil.example:80", ""]
-        {
+        for url in [
+            "http://10.0.0.1:80",
+            "http://127.0.0.1:80@evil.example",
+            "http://127.0.0.1.evil.example:80",
+            "",
+        ] {
             assert!(!is_loopback_url(url), "{url}");
         }
     }

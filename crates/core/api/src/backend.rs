@@ -33,9 +33,19 @@ impl BackendSpec {
         let field = "spec.backend.prefixes";
         errors.range("spec.backend.port", self.port, 1..=65_535);
         // A prefix would expose a legacy system's migration and message endpoints to clients.
-        errors.length(field, self.prefixes.len(), if self.legacy_of.is_some() { 0..=0 } else { 1..=16 });
+        errors.length(
+            field,
+            self.prefixes.len(),
+            if self.legacy_of.is_some() {
+                0..=0
+            } else {
+                1..=16
+            },
+        );
         if let Some(application) = &self.legacy_of {
-            let exists = others.get::<ApplicationSpec>(application.as_str()).is_some();
+            let exists = others
+                .get::<ApplicationSpec>(application.as_str())
+                .is_some();
             errors.require(
                 exists,
                 "spec.backend.legacy_of",
@@ -60,11 +70,22 @@ impl BackendSpec {
                 format!("{prefix:?} must be a path below '/'"),
             );
             for application in others.list::<ApplicationSpec>() {
-                let mut owned =
-                    application.spec.routes.iter().map(|rule| &rule.prefix).filter(|it| *it != "/");
-                if let Some(owned) = owned.find(|it| it.starts_with(prefix) || prefix.starts_with(*it)) {
-                    errors
-                        .add(field, format!("{prefix} overlaps {owned}, a route of {}", application.name()));
+                let mut owned = application
+                    .spec
+                    .routes
+                    .iter()
+                    .map(|rule| &rule.prefix)
+                    .filter(|it| *it != "/");
+                if let Some(owned) =
+                    owned.find(|it| it.starts_with(prefix) || prefix.starts_with(*it))
+                {
+                    errors.add(
+                        field,
+                        format!(
+                            "{prefix} overlaps {owned}, a route of {}",
+                            application.name()
+                        ),
+                    );
                 }
             }
         }

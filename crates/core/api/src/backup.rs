@@ -79,8 +79,11 @@ impl Kind for BackupRepositorySpec {
 
     const KIND: &'static str = "BackupRepository";
     const PLURAL: &'static str = "backuprepositories";
-    const COLUMNS: &'static [(&'static str, &'static str)] =
-        &[("Bucket", "/spec/s3/bucket"), ("Path", "/spec/path"), ("Retention", "/spec/schedule/retention")];
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("Bucket", "/spec/s3/bucket"),
+        ("Path", "/spec/path"),
+        ("Retention", "/spec/schedule/retention"),
+    ];
     const ACCESS: AccessClass = AccessClass::Platform;
     // Agents write to the path and read the credentials file with their own privileges.
     const PRIVILEGED_FIELDS: &'static [&'static str] = &["path", "s3"];
@@ -89,28 +92,70 @@ impl Kind for BackupRepositorySpec {
         Empty {}
     }
 
-    fn validate(new: &Object<Self>, _: Option<&Object<Self>>, _: &ResourceSet, errors: &mut FieldErrors) {
+    fn validate(
+        new: &Object<Self>,
+        _: Option<&Object<Self>>,
+        _: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
         let Self { path, s3, schedule } = &new.spec;
         errors.check("spec.path", check_path(path));
-        if let Some(S3Storage { endpoint, bucket, region, credentials_file, ca_file }) = s3 {
+        if let Some(S3Storage {
+            endpoint,
+            bucket,
+            region,
+            credentials_file,
+            ca_file,
+        }) = s3
+        {
             errors.check("spec.s3.credentials_file", check_path(credentials_file));
-            errors.check("spec.s3.ca_file", ca_file.as_deref().map_or(Ok(()), check_path));
-            for (field, text) in [("endpoint", endpoint), ("bucket", bucket), ("region", region)] {
-                let is_valid = text.bytes().all(|it| it.is_ascii_alphanumeric() || b".-:".contains(&it));
+            errors.check(
+                "spec.s3.ca_file",
+                ca_file.as_deref().map_or(Ok(()), check_path),
+            );
+            for (field, text) in [
+                ("endpoint", endpoint),
+                ("bucket", bucket),
+                ("region", region),
+            ] {
+                let is_valid = text
+                    .bytes()
+                    .all(|it| it.is_ascii_alphanumeric() || b".-:".contains(&it));
                 let message = "must consist of letters, digits, '.', '-' and ':'";
-                errors.require(is_valid && !text.is_empty(), &format!("spec.s3.{field}"), message);
+                errors.require(
+                    is_valid && !text.is_empty(),
+                    &format!("spec.s3.{field}"),
+                    message,
+                );
             }
         }
         // The upper bounds keep a working schedule within the thresholds of the backup alerts.
         errors.range("spec.schedule.full_hours", schedule.full_hours, 1..=31 * 24);
-        errors.range("spec.schedule.differential_hours", schedule.differential_hours, 1..=168);
-        errors.range("spec.schedule.verification_hours", schedule.verification_hours, 1..=168);
+        errors.range(
+            "spec.schedule.differential_hours",
+            schedule.differential_hours,
+            1..=168,
+        );
+        errors.range(
+            "spec.schedule.verification_hours",
+            schedule.verification_hours,
+            1..=168,
+        );
         errors.range("spec.schedule.retention", schedule.retention, 1..=1_000);
-        errors.range("spec.schedule.archive_timeout_s", schedule.archive_timeout_s, 5..=600);
+        errors.range(
+            "spec.schedule.archive_timeout_s",
+            schedule.archive_timeout_s,
+            5..=600,
+        );
     }
 }
 
 fn check_path(path: &Path) -> Result<(), String> {
-    let is_normal = path.is_absolute() && !path.components().any(|part| part == Component::ParentDir);
-    if is_normal { Ok(()) } else { Err("must be an absolute path without `..`".to_owned()) }
+    let is_normal =
+        path.is_absolute() && !path.components().any(|part| part == Component::ParentDir);
+    if is_normal {
+        Ok(())
+    } else {
+        Err("must be an absolute path without `..`".to_owned())
+    }
 }

@@ -83,8 +83,13 @@ pub struct DatabaseRoute {
 }
 
 /// Identifies the content of a host's cache by the units whose home it is. The cache is emptied when this changes.
-pub fn cache_generation<'a>(host: &HostId, local_units: impl Iterator<Item = (&'a UnitId, Epoch)>) -> String {
-    local_units.fold(host.to_string(), |generation, (unit, epoch)| format!("{generation} {unit}@{epoch}"))
+pub fn cache_generation<'a>(
+    host: &HostId,
+    local_units: impl Iterator<Item = (&'a UnitId, Epoch)>,
+) -> String {
+    local_units.fold(host.to_string(), |generation, (unit, epoch)| {
+        format!("{generation} {unit}@{epoch}")
+    })
 }
 
 /// The loopback ports of one instance.
@@ -102,7 +107,12 @@ pub struct Ports {
 
 impl Ports {
     /// The ports within a Pod, which has its own loopback interface.
-    pub const POD: Self = Self { program: 18_080, database: 18_081, cache: 18_082, services: 18_083 };
+    pub const POD: Self = Self {
+        program: 18_080,
+        database: 18_081,
+        cache: 18_082,
+        services: 18_083,
+    };
 
     /// The variables that a program gets. `token` authenticates it to its sidecar, and `dir` holds its settings.
     pub fn environment(
@@ -112,14 +122,24 @@ impl Ports {
         token: &str,
         dir: &str,
     ) -> BTreeMap<String, String> {
-        let Self { program, database, cache, services: port } = self;
+        let Self {
+            program,
+            database,
+            cache,
+            services: port,
+        } = self;
         let variables = [
             ("HOST", "127.0.0.1".to_owned()),
             ("PORT", program.to_string()),
-            ("DATABASE_URL", format!("postgresql://{name}:{token}@127.0.0.1:{database}/{name}")),
+            (
+                "DATABASE_URL",
+                format!("postgresql://{name}:{token}@127.0.0.1:{database}/{name}"),
+            ),
             (
                 "JDBC_DATABASE_URL",
-                format!("jdbc:postgresql://127.0.0.1:{database}/{name}?user={name}&password={token}"),
+                format!(
+                    "jdbc:postgresql://127.0.0.1:{database}/{name}?user={name}&password={token}"
+                ),
             ),
             ("REDIS_URL", format!("redis://:{token}@127.0.0.1:{cache}")),
             ("CONFIG_FILE", format!("{dir}/{CONFIG_FILE}")),
@@ -129,9 +149,19 @@ impl Ports {
             ("OTEL_TRACES_SAMPLER", "parentbased_always_off".to_owned()),
         ];
         let urls = services.iter().map(|service| {
-            let variable = format!("SERVICE_{}_URL", service.as_str().to_uppercase().replace('-', "_"));
-            (variable, format!("http://127.0.0.1:{port}/{token}/{service}"))
+            let variable = format!(
+                "SERVICE_{}_URL",
+                service.as_str().to_uppercase().replace('-', "_")
+            );
+            (
+                variable,
+                format!("http://127.0.0.1:{port}/{token}/{service}"),
+            )
         });
-        variables.map(|(name, value)| (name.to_owned(), value)).into_iter().chain(urls).collect()
+        variables
+            .map(|(name, value)| (name.to_owned(), value))
+            .into_iter()
+            .chain(urls)
+            .collect()
     }
 }

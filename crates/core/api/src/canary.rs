@@ -82,14 +82,21 @@ impl TrackSample {
 
     /// The requests in the buckets above `bound_ms`.
     pub fn slower_than(&self, bound_ms: u32) -> u64 {
-        let slower = self.latency_ms.iter().filter(|(bound, _)| **bound > bound_ms);
+        let slower = self
+            .latency_ms
+            .iter()
+            .filter(|(bound, _)| **bound > bound_ms);
         slower.fold(0, |sum, (_, count)| sum.saturating_add(*count))
     }
 
     /// The upper bound of the bucket that holds the 95th percentile; 0 without requests.
     pub fn p95_ms(&self) -> u32 {
         let slowest = self.requests() / 20;
-        self.latency_ms.keys().copied().find(|bound| self.slower_than(*bound) <= slowest).unwrap_or_default()
+        self.latency_ms
+            .keys()
+            .copied()
+            .find(|bound| self.slower_than(*bound) <= slowest)
+            .unwrap_or_default()
     }
 
     /// Adds another sample.
@@ -108,6 +115,9 @@ impl TrackSample {
             let count = latency_ms.entry(*bound).or_default();
             *count = count.checked_sub(*before)?;
         }
-        Some(Self { errors: self.errors.checked_sub(earlier.errors)?, latency_ms })
+        Some(Self {
+            errors: self.errors.checked_sub(earlier.errors)?,
+            latency_ms,
+        })
     }
 }

@@ -56,7 +56,10 @@ impl OidcConfig {
                 "is required to verify the provider's TLS certificate",
             );
         } else if !is_loopback_url(&self.issuer) {
-            errors.add("issuer", format!("{:?} must start with https://", self.issuer));
+            errors.add(
+                "issuer",
+                format!("{:?} must start with https://", self.issuer),
+            );
         }
         errors.check("console_url", check_url(&self.console_url));
         errors.0

@@ -51,9 +51,13 @@ const ZONE_LEN_MAX: usize = 180;
 impl DnsSpec {
     /// The fully qualified names that resolve to the gateways, without a trailing dot.
     pub fn host_names(&self) -> impl Iterator<Item = String> {
-        self.names
-            .iter()
-            .map(|name| if name == "@" { self.zone.clone() } else { format!("{name}.{}", self.zone) })
+        self.names.iter().map(|name| {
+            if name == "@" {
+                self.zone.clone()
+            } else {
+                format!("{name}.{}", self.zone)
+            }
+        })
     }
 
     /// Returns the validation errors, each starting with the field's name.
@@ -65,15 +69,27 @@ impl DnsSpec {
             }
         };
         let zone_ok = self.zone.len() <= ZONE_LEN_MAX && self.zone.split('.').all(is_label);
-        require(zone_ok, format!("zone: {:?} is not a domain name such as shop.example", self.zone));
-        require(!self.names.is_empty(), "names: must not be empty".to_owned());
+        require(
+            zone_ok,
+            format!(
+                "zone: {:?} is not a domain name such as shop.example",
+                self.zone
+            ),
+        );
+        require(
+            !self.names.is_empty(),
+            "names: must not be empty".to_owned(),
+        );
         for name in &self.names {
             let server = name.starts_with("ns-");
             require(
                 name == "@" || is_label(name),
                 format!("names: {name:?} is not one label in lower case, or @"),
             );
-            require(!server, format!("names: {name:?}: the prefix ns- is reserved for name servers"));
+            require(
+                !server,
+                format!("names: {name:?}: the prefix ns- is reserved for name servers"),
+            );
         }
         require(
             (1..=TTL_S_MAX).contains(&self.ttl_s),
@@ -124,15 +140,23 @@ pub struct DnsEndpoint {
 impl DnsTable {
     /// The region of a client address.
     pub fn region_of(&self, address: IpAddr) -> Option<&RegionId> {
-        let ranges =
-            self.spec.regions.iter().flat_map(|(region, ranges)| ranges.iter().map(move |r| (region, *r)));
+        let ranges = self
+            .spec
+            .regions
+            .iter()
+            .flat_map(|(region, ranges)| ranges.iter().map(move |r| (region, *r)));
         let local = ranges.filter(|(_, range)| range.contains(address));
-        local.max_by_key(|(_, range)| range.prefix()).map(|(region, _)| region)
+        local
+            .max_by_key(|(_, range)| range.prefix())
+            .map(|(region, _)| region)
     }
 
     /// Whether the resolver's EDNS client subnet option is trusted.
     pub fn trusts(&self, resolver: IpAddr) -> bool {
-        self.spec.resolvers.iter().any(|range| range.contains(resolver))
+        self.spec
+            .resolvers
+            .iter()
+            .any(|range| range.contains(resolver))
     }
 
     /// The undrained gateways with a positive weight, preferring reachable ones and then the client's
@@ -149,11 +173,21 @@ impl DnsTable {
             .map(|(host, endpoint)| (host, endpoint, weight(&endpoint.dc)))
             .filter(|(_, endpoint, weight)| !endpoint.drained && *weight > 0)
             .collect();
-        let reachable: Vec<_> =
-            eligible.iter().filter(|(host, ..)| !unreachable.contains(*host)).copied().collect();
-        let reachable = if reachable.is_empty() { eligible } else { reachable };
-        let local: Vec<_> =
-            reachable.iter().filter(|(_, endpoint, _)| Some(&endpoint.region) == region).copied().collect();
+        let reachable: Vec<_> = eligible
+            .iter()
+            .filter(|(host, ..)| !unreachable.contains(*host))
+            .copied()
+            .collect();
+        let reachable = if reachable.is_empty() {
+            eligible
+        } else {
+            reachable
+        };
+        let local: Vec<_> = reachable
+            .iter()
+            .filter(|(_, endpoint, _)| Some(&endpoint.region) == region)
+            .copied()
+            .collect();
         if local.is_empty() { reachable } else { local }
     }
 
@@ -166,9 +200,17 @@ impl DnsTable {
     ) -> Option<(&HostId, &DnsEndpoint)> {
         let mut data_centers = BTreeMap::<_, (u64, Vec<_>)>::new();
         for (host, endpoint, weight) in self.candidates(region, unreachable) {
-            data_centers.entry(&endpoint.dc).or_insert((weight.into(), Vec::new())).1.push((host, endpoint));
+            data_centers
+                .entry(&endpoint.dc)
+                .or_insert((weight.into(), Vec::new()))
+                .1
+                .push((host, endpoint));
         }
-        let total = data_centers.values().map(|(weight, _)| weight).sum::<u64>().max(1);
+        let total = data_centers
+            .values()
+            .map(|(weight, _)| weight)
+            .sum::<u64>()
+            .max(1);
         let mut remaining = draw % total;
         for (weight, gateways) in data_centers.into_values() {
             match remaining.checked_sub(weight) {
@@ -222,7 +264,10 @@ mod tests {
                 weights: BTreeMap::from([(dc("a"), 3)]),
                 regions: BTreeMap::from([
                     (region("north"), ranges(&["192.0.2.0/24"])),
-                    (region("south"), ranges(&["192.0.0.0/16", "198.51.100.7/32"])),
+                    (
+                        region("south"),
+                        ranges(&["192.0.0.0/16", "198.51.100.7/32"]),
+                    ),
                 ]),
                 resolvers: ranges(&["203.0.113.0/28"]),
             },
@@ -247,8 +292,14 @@ mod tests {
         assert_eq!(invalid(&|spec| spec.zone = "shop.example.".to_owned()), 1);
         assert_eq!(invalid(&|spec| spec.zone.clear()), 1);
         assert_eq!(invalid(&|spec| spec.names.clear()), 1);
-        assert_eq!(invalid(&|spec| spec.names = BTreeSet::from(["ns-a".to_owned(), "a.b".to_owned()])), 2);
-        assert_eq!(invalid(&|spec| spec.names = BTreeSet::from(["@".to_owned()])), 0);
+        assert_eq!(
+            invalid(&|spec| spec.names = BTreeSet::from(["ns-a".to_owned(), "a.b".to_owned()])),
+            2
+        );
+        assert_eq!(
+            invalid(&|spec| spec.names = BTreeSet::from(["@".to_owned()])),
+            0
+        );
         assert_eq!(invalid(&|spec| (spec.ttl_s, spec.port) = (0, 0)), 2);
     }
 
@@ -264,9 +315,19 @@ mod tests {
             ("0.0.0.0/0", "2001:db8::1", false),
         ] {
             let range: AddressRange = range.parse().unwrap();
-            assert_eq!(range.contains(address.parse().unwrap()), inside, "{address} in {range}");
+            assert_eq!(
+                range.contains(address.parse().unwrap()),
+                inside,
+                "{address} in {range}"
+            );
         }
-        for bad in ["10.1.0.0", "10.1.0.1/16", "10.0.0.0/33", "x/8", "10.0.0.0/-1"] {
+        for bad in [
+            "10.1.0.0",
+            "10.1.0.1/16",
+            "10.0.0.0/33",
+            "x/8",
+            "10.0.0.0/-1",
+        ] {
             assert!(bad.parse::<AddressRange>().is_err(), "{bad}");
         }
     }
@@ -274,7 +335,11 @@ mod tests {
     #[test]
     fn selects_region_by_longest_prefix() {
         let table = table();
-        let of = |address: &str| table.region_of(address.parse().unwrap()).map(RegionId::as_str);
+        let of = |address: &str| {
+            table
+                .region_of(address.parse().unwrap())
+                .map(RegionId::as_str)
+        };
         assert_eq!(of("192.0.2.9"), Some("north"));
         assert_eq!(of("192.0.3.9"), Some("south"));
         assert_eq!(of("198.51.100.8"), None);
@@ -284,7 +349,13 @@ mod tests {
 
     #[test]
     fn filters_by_health_region_and_drain() {
-        type Case<'a> = (&'a str, Option<&'a str>, &'a [&'a str], &'a [&'a str], &'a str);
+        type Case<'a> = (
+            &'a str,
+            Option<&'a str>,
+            &'a [&'a str],
+            &'a [&'a str],
+            &'a str,
+        );
         let cases: &[Case] = &[
             ("same region", Some("north"), &[], &[], "a b"),
             ("second region", Some("south"), &[], &[], "c"),
@@ -292,9 +363,27 @@ mod tests {
             ("one unreachable", Some("north"), &["a"], &[], "b"),
             ("one drained", Some("north"), &[], &["b"], "a"),
             ("region unreachable", Some("north"), &["a", "b"], &[], "c"),
-            ("drained and unreachable", Some("north"), &["a"], &["b"], "c"),
-            ("all unreachable", Some("north"), &["a", "b", "c"], &[], "a b"),
-            ("all unreachable and one drained", Some("south"), &["a", "b", "c"], &["c"], "a b"),
+            (
+                "drained and unreachable",
+                Some("north"),
+                &["a"],
+                &["b"],
+                "c",
+            ),
+            (
+                "all unreachable",
+                Some("north"),
+                &["a", "b", "c"],
+                &[],
+                "a b",
+            ),
+            (
+                "all unreachable and one drained",
+                Some("south"),
+                &["a", "b", "c"],
+                &["c"],
+                "a b",
+            ),
         ];
         for (case, from, unreachable, drained, expected) in cases {
             let mut table = table();
@@ -314,7 +403,8 @@ mod tests {
         let mut table = table();
         let north = region("north");
         let count = |table: &DnsTable, name: &str| {
-            let selected = (0..400).filter_map(|draw| table.pick(Some(&north), &BTreeSet::new(), draw));
+            let selected =
+                (0..400).filter_map(|draw| table.pick(Some(&north), &BTreeSet::new(), draw));
             selected.filter(|(dc, _)| dc.as_str() == name).count()
         };
         assert_eq!((count(&table, "a"), count(&table, "b")), (300, 100));

@@ -90,7 +90,14 @@ impl Params for Drill {
 
 impl fmt::Display for Drill {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { kind, object, moves, seconds, rate, .. } = self;
+        let Self {
+            kind,
+            object,
+            moves,
+            seconds,
+            rate,
+            ..
+        } = self;
         match (kind, moves) {
             (_, Some(1)) => write!(f, "move {object}"),
             (_, Some(count)) => write!(f, "move {object} {count} times"),

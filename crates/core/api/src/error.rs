@@ -169,7 +169,10 @@ impl Problem {
     /// Sets `retry_after`.
     #[must_use]
     pub fn with_retry_after(self, seconds: u32) -> Self {
-        Self { retry_after: Some(seconds), ..self }
+        Self {
+            retry_after: Some(seconds),
+            ..self
+        }
     }
 
     /// The code, unless it is an application's.
@@ -189,15 +192,26 @@ impl Problem {
 
 impl From<Vec<FieldError>> for Problem {
     fn from(errors: Vec<FieldError>) -> Self {
-        let detail = errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
-        Self { errors: errors.into(), ..Self::new(Code::RequestInvalid, detail) }
+        let detail = errors
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join("; ");
+        Self {
+            errors: errors.into(),
+            ..Self::new(Code::RequestInvalid, detail)
+        }
     }
 }
 
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.code, self.title)?;
-        if self.detail.is_empty() { Ok(()) } else { write!(f, ": {}", self.detail) }
+        if self.detail.is_empty() {
+            Ok(())
+        } else {
+            write!(f, ": {}", self.detail)
+        }
     }
 }
 
@@ -231,13 +245,21 @@ mod tests {
         }
         impl std::error::Error for Link {
             fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-                self.1.as_deref().map(|cause| cause as &dyn std::error::Error)
+                self.1
+                    .as_deref()
+                    .map(|cause| cause as &dyn std::error::Error)
             }
         }
         let rejected = Link("connection refused", None);
-        let connect = Link("cannot connect: connection refused", Some(Box::new(rejected)));
+        let connect = Link(
+            "cannot connect: connection refused",
+            Some(Box::new(rejected)),
+        );
         let error = Link("cannot read the report", Some(Box::new(connect)));
-        assert_eq!(chain(&error), "cannot read the report: cannot connect: connection refused");
+        assert_eq!(
+            chain(&error),
+            "cannot read the report: cannot connect: connection refused"
+        );
     }
 
     #[test]

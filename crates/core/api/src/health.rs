@@ -96,6 +96,8 @@ pub struct RebuildOutcome {
 impl ReplicaHealth {
     /// The outcome of `request`, or `None` if the agent has not finished it.
     pub fn outcome(&self, request: &RebuildRequest) -> Option<&RebuildOutcome> {
-        self.last_request.as_ref().filter(|outcome| outcome.requested_at == request.requested_at)
+        self.last_request
+            .as_ref()
+            .filter(|outcome| outcome.requested_at == request.requested_at)
     }
 }

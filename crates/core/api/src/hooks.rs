@@ -63,7 +63,10 @@ impl HooksSpec {
     pub fn validate(&self) -> Vec<String> {
         let mut errors = self.token.validate();
         errors.extend(
-            self.import.iter().flat_map(|it| it.token.validate()).map(|error| format!("import.{error}")),
+            self.import
+                .iter()
+                .flat_map(|it| it.token.validate())
+                .map(|error| format!("import.{error}")),
         );
         for (field, command) in [
             ("workload", &self.workload),
@@ -72,14 +75,20 @@ impl HooksSpec {
             ("smoke_test", &self.smoke_test),
         ] {
             if command.first().is_some_and(String::is_empty) {
-                errors.push(format!("{field}: the first element must name an executable"));
+                errors.push(format!(
+                    "{field}: the first element must name an executable"
+                ));
             }
         }
-        for (field, name) in
-            self.split.iter().flat_map(|it| [("prepare", &it.prepare), ("cleanup", &it.cleanup)])
+        for (field, name) in self
+            .split
+            .iter()
+            .flat_map(|it| [("prepare", &it.prepare), ("cleanup", &it.cleanup)])
         {
             if name.is_empty()
-                || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._".contains(&byte))
+                || !name
+                    .bytes()
+                    .all(|byte| byte.is_ascii_alphanumeric() || b"._".contains(&byte))
             {
                 errors.push(format!(
                     "split.{field}: must be the name of an SQL function, such as public.{field}"
@@ -107,11 +116,21 @@ impl TokenSpec {
     /// A request for this token with the maximum lifetime.
     pub fn request(&self, subject: &str) -> AppTokenRequest {
         let Self { scopes, claims } = self.clone();
-        AppTokenRequest { subject: subject.to_owned(), scopes, claims, ttl_s: TOKEN_TTL_S_MAX }
+        AppTokenRequest {
+            subject: subject.to_owned(),
+            scopes,
+            claims,
+            ttl_s: TOKEN_TTL_S_MAX,
+        }
     }
 
     pub(crate) fn validate(&self) -> Vec<String> {
-        Vec::from_iter(self.request("dujiang").validate().err().map(|error| format!("token.{error}")))
+        Vec::from_iter(
+            self.request("dujiang")
+                .validate()
+                .err()
+                .map(|error| format!("token.{error}")),
+        )
     }
 }
 
@@ -121,7 +140,12 @@ mod tests {
 
     #[test]
     fn validates_commands_and_token() {
-        let errors = |json| serde_json::from_str::<HooksSpec>(json).unwrap().validate().join("; ");
+        let errors = |json| {
+            serde_json::from_str::<HooksSpec>(json)
+                .unwrap()
+                .validate()
+                .join("; ")
+        };
         assert_eq!(errors(r#"{"workload": ["a"], "checker": ["b"]}"#), "");
         assert!(errors(r#"{"workload": ["a"]}"#).starts_with("checker:"));
         assert!(errors(r#"{"smoke_test": [""]}"#).starts_with("smoke_test:"));

@@ -48,7 +48,10 @@ pub struct HostCapacity {
 
 impl Default for HostCapacity {
     fn default() -> Self {
-        Self { databases: 64, buffers_mb: None }
+        Self {
+            databases: 64,
+            buffers_mb: None,
+        }
     }
 }
 
@@ -121,7 +124,9 @@ impl HostSpec {
             _ if Self::PORTS_ALLOCATED.contains(&port) => "databases whose port is allocated",
             _ => return Ok(()),
         };
-        Err(format!("{port} is reserved for the {user}; choose another port"))
+        Err(format!(
+            "{port} is reserved for the {user}; choose another port"
+        ))
     }
 
     /// A port at the host's address.
@@ -185,7 +190,11 @@ impl HostSpec {
 
 /// The addresses of the instances to which a host's gateway sends an application's requests.
 pub fn serving_addresses(application: &Application, host: &Host) -> Vec<SocketAddr> {
-    instance_addresses(application, application.status.instances_in(&host.spec.dc).serving, host)
+    instance_addresses(
+        application,
+        application.status.instances_in(&host.spec.dc).serving,
+        host,
+    )
 }
 
 /// The addresses of one set of instances on a host.
@@ -194,11 +203,20 @@ pub fn instance_addresses(
     set: InstanceSet,
     host: &Host,
 ) -> Vec<SocketAddr> {
-    if status.template(set.revision).map_or(&spec.image, |template| &template.image).is_none() {
-        return set.numbers(spec.instances).map(|number| host.spec.instance_address(spec, number)).collect();
+    if status
+        .template(set.revision)
+        .map_or(&spec.image, |template| &template.image)
+        .is_none()
+    {
+        return set
+            .numbers(spec.instances)
+            .map(|number| host.spec.instance_address(spec, number))
+            .collect();
     }
-    let pods =
-        status.endpoints.iter().filter(|it| it.host.as_str() == host.name() && it.revision == set.revision);
+    let pods = status
+        .endpoints
+        .iter()
+        .filter(|it| it.host.as_str() == host.name() && it.revision == set.revision);
     pods.map(|pod| pod.address).collect()
 }
 

@@ -27,8 +27,16 @@ pub fn check_name(value: &str) -> Result<(), NameError> {
         && bytes.len() <= NAME_LEN_MAX
         && bytes[0].is_ascii_lowercase()
         && bytes[bytes.len() - 1] != b'-'
-        && bytes.iter().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || *b == b'-');
-    if ok { Ok(()) } else { Err(NameError { value: value.to_owned() }) }
+        && bytes
+            .iter()
+            .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || *b == b'-');
+    if ok {
+        Ok(())
+    } else {
+        Err(NameError {
+            value: value.to_owned(),
+        })
+    }
 }
 
 macro_rules! name_type {
@@ -118,7 +126,18 @@ name_type!(
 
 /// A unit's fencing token, incremented by every move and election.
 #[derive(
-    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema,
+    Debug,
+    Clone,
+    Copy,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    ToSchema,
 )]
 #[serde(transparent)]
 pub struct Epoch(pub u64);
@@ -139,7 +158,18 @@ impl fmt::Display for Epoch {
 
 /// Revision of the store: every write has a higher one than all writes before it. 0 means "does not exist".
 #[derive(
-    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema,
+    Debug,
+    Clone,
+    Copy,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    ToSchema,
 )]
 #[serde(transparent)]
 pub struct Revision(pub u64);
@@ -154,7 +184,9 @@ impl fmt::Display for Revision {
 pub const SLOT_COUNT: u16 = 16_384;
 
 /// A slot: `crc32(routing key) % 16384`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema,
+)]
 #[serde(try_from = "u16", into = "u16")]
 #[schema(value_type = u16, example = 5461, minimum = 0, maximum = 16383)]
 pub struct Slot(u16);
@@ -212,12 +244,23 @@ impl ToSchema for SlotRange {}
 impl FromStr for SlotRange {
     type Err = String;
     fn from_str(s: &str) -> Result<Self, String> {
-        let invalid =
-            || format!("{s:?} is not a slot range: write first-last with 0 <= first <= last <= 16383");
+        let invalid = || {
+            format!("{s:?} is not a slot range: write first-last with 0 <= first <= last <= 16383")
+        };
         let (first, last) = s.split_once('-').unwrap_or((s, s));
-        let parse = |t: &str| t.trim().parse::<u16>().ok().and_then(Slot::new).ok_or_else(invalid);
+        let parse = |t: &str| {
+            t.trim()
+                .parse::<u16>()
+                .ok()
+                .and_then(Slot::new)
+                .ok_or_else(invalid)
+        };
         let (first, last) = (parse(first)?, parse(last)?);
-        if first <= last { Ok(Self { first, last }) } else { Err(invalid()) }
+        if first <= last {
+            Ok(Self { first, last })
+        } else {
+            Err(invalid())
+        }
     }
 }
 
@@ -249,7 +292,17 @@ mod tests {
         for good in ["a", "chengdu-1", "unit-12", &"a".repeat(63)] {
             assert!(DcId::new(good).is_ok(), "{good}");
         }
-        for bad in ["", "1a", "-a", "a-", "A", "a_b", "a.b", "城", &"a".repeat(64)] {
+        for bad in [
+            "",
+            "1a",
+            "-a",
+            "a-",
+            "A",
+            "a_b",
+            "a.b",
+            "城",
+            &"a".repeat(64),
+        ] {
             assert!(DcId::new(bad).is_err(), "{bad}");
         }
     }

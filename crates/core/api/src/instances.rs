@@ -80,7 +80,10 @@ impl InstanceSet {
     /// A set of another revision that can run beside this one.
     #[must_use]
     pub fn successor(self, revision: u64) -> Self {
-        Self { revision, first: if self.first == 0 { INSTANCES_MAX } else { 0 } }
+        Self {
+            revision,
+            first: if self.first == 0 { INSTANCES_MAX } else { 0 },
+        }
     }
 }
 
@@ -138,7 +141,13 @@ pub struct ApplicationStatus {
 impl ApplicationStatus {
     /// The instances in a data center. One that has no entry yet runs the spec, as revision 0.
     pub fn instances_in(&self, dc: &DcId) -> DataCenterInstances {
-        let initial = DataCenterInstances { serving: InstanceSet { revision: 0, first: 0 }, idle: None };
+        let initial = DataCenterInstances {
+            serving: InstanceSet {
+                revision: 0,
+                first: 0,
+            },
+            idle: None,
+        };
         self.data_centers.get(dc).copied().unwrap_or(initial)
     }
 
@@ -146,11 +155,16 @@ impl ApplicationStatus {
     pub fn canary_in(&self, dc: &DcId) -> Option<InstanceSet> {
         let (revision, DataCenterInstances { serving, idle }) =
             (self.canary.as_ref()?.revision, self.instances_in(dc));
-        idle.into_iter().chain([serving]).find(|set| set.revision == revision)
+        idle.into_iter()
+            .chain([serving])
+            .find(|set| set.revision == revision)
     }
 
     /// The template of a revision.
     pub fn template(&self, revision: u64) -> Option<&InstanceTemplate> {
-        self.revisions.iter().find(|it| it.number == revision).map(|it| &it.template)
+        self.revisions
+            .iter()
+            .find(|it| it.number == revision)
+            .map(|it| &it.template)
     }
 }

@@ -95,7 +95,11 @@ pub struct Reference {
 impl Reference {
     /// A reference from `field` to a resource of kind `K`.
     pub fn to<K: Kind>(field: &'static str, name: impl AsRef<str>) -> Self {
-        Self { field, kind: K::KIND, name: name.as_ref().to_owned() }
+        Self {
+            field,
+            kind: K::KIND,
+            name: name.as_ref().to_owned(),
+        }
     }
 }
 
@@ -115,8 +119,18 @@ pub struct Scope {
 impl<K: Kind> Resource<K, K::Status> {
     /// Creates a resource that is not stored yet.
     pub fn new(name: impl Into<String>, spec: K, status: K::Status) -> Self {
-        let metadata = ObjectMeta { name: name.into(), generation: 1, ..ObjectMeta::default() };
-        Self { api_version: API_VERSION.into(), kind: K::KIND.into(), metadata, spec, status }
+        let metadata = ObjectMeta {
+            name: name.into(),
+            generation: 1,
+            ..ObjectMeta::default()
+        };
+        Self {
+            api_version: API_VERSION.into(),
+            kind: K::KIND.into(),
+            metadata,
+            spec,
+            status,
+        }
     }
 
     /// The store key.
@@ -126,18 +140,28 @@ impl<K: Kind> Resource<K, K::Status> {
 
     /// Erases the type.
     pub fn to_document(&self) -> Document {
-        let (api_version, kind, metadata) = (API_VERSION.into(), K::KIND.into(), self.metadata.clone());
-        Resource { api_version, kind, metadata, spec: json!(self.spec), status: json!(self.status) }
+        let (api_version, kind, metadata) =
+            (API_VERSION.into(), K::KIND.into(), self.metadata.clone());
+        Resource {
+            api_version,
+            kind,
+            metadata,
+            spec: json!(self.spec),
+            status: json!(self.status),
+        }
     }
 }
 
 impl Document {
     /// Decodes the spec and status as kind `K`.
     pub fn typed<K: Kind>(&self) -> serde_json::Result<Object<K>> {
-        let spec: K =
-            serde_path_to_error::deserialize(&self.spec).map_err(serde_path_to_error::Error::into_inner)?;
+        let spec: K = serde_path_to_error::deserialize(&self.spec)
+            .map_err(serde_path_to_error::Error::into_inner)?;
         let status = serde::Deserialize::deserialize(&self.status)?;
-        Ok(Resource { metadata: self.metadata.clone(), ..Resource::new("", spec, status) })
+        Ok(Resource {
+            metadata: self.metadata.clone(),
+            ..Resource::new("", spec, status)
+        })
     }
 }
 
@@ -145,13 +169,19 @@ impl<K: Kind> PartialSchema for Resource<K, K::Status> {
     fn schema() -> RefOr<Schema> {
         let mut object = ObjectBuilder::new();
         for (field, value) in [("apiVersion", API_VERSION), ("kind", K::KIND)] {
-            let constant = ObjectBuilder::new().schema_type(Type::String).enum_values(Some([value]));
+            let constant = ObjectBuilder::new()
+                .schema_type(Type::String)
+                .enum_values(Some([value]));
             object = object.property(field, constant).required(field);
         }
-        for (field, name) in
-            [("metadata", ObjectMeta::name()), ("spec", K::name()), ("status", K::Status::name())]
-        {
-            object = object.property(field, Ref::from_schema_name(name)).required(field);
+        for (field, name) in [
+            ("metadata", ObjectMeta::name()),
+            ("spec", K::name()),
+            ("status", K::Status::name()),
+        ] {
+            object = object
+                .property(field, Ref::from_schema_name(name))
+                .required(field);
         }
         object.into()
     }
@@ -185,7 +215,10 @@ pub struct ResourceSet(BTreeMap<String, BTreeMap<String, Document>>);
 impl ResourceSet {
     /// Adds or replaces a resource.
     pub fn insert(&mut self, document: Document) {
-        self.0.entry(document.kind.to_string()).or_default().insert(document.name().to_owned(), document);
+        self.0
+            .entry(document.kind.to_string())
+            .or_default()
+            .insert(document.name().to_owned(), document);
     }
 
     /// Removes a resource.
@@ -210,7 +243,9 @@ impl ResourceSet {
 
     /// The resources of kind `K`, except corrupt ones.
     pub fn list<K: Kind>(&self) -> Vec<Object<K>> {
-        self.documents(K::KIND).filter_map(|document| document.typed().ok()).collect()
+        self.documents(K::KIND)
+            .filter_map(|document| document.typed().ok())
+            .collect()
     }
 }
 
@@ -232,6 +267,8 @@ pub fn json_schema(name: &str, collect: fn(&mut Schemas)) -> serde_json::Value {
     let mut root = json!(schemas.remove(name));
     root["$schema"] = json!("https://json-schema.org/draft/2020-12/schema");
     root["$defs"] = json!(schemas);
-    let text = root.to_string().replace("#/components/schemas/", "#/$defs/");
+    let text = root
+        .to_string()
+        .replace("#/components/schemas/", "#/$defs/");
     serde_json::from_str(&text).expect("replacing text within strings keeps the JSON valid")
 }

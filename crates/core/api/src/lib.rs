@@ -53,7 +53,8 @@ pub mod workload;
 pub use access_class::AccessClass;
 pub use error::{Code, ErrorCode, Problem};
 pub use ids::{
-    AppId, DcId, Epoch, HostId, OperationId, PlatformId, RegionId, Revision, Slot, SlotRange, UnitId,
+    AppId, DcId, Epoch, HostId, OperationId, PlatformId, RegionId, Revision, Slot, SlotRange,
+    UnitId,
 };
 pub use kind::{Kind, Object, Reference, ResourceSet, Scope};
 pub use position::{Lsn, Position};

@@ -31,7 +31,10 @@ pub struct Migration {
 impl Migration {
     /// The migration in a file named like `001_tables.sql`; `None` if the name has no version.
     pub fn from_file(name: &str, sql: String) -> Option<Self> {
-        Some(Self { version: name.split(['_', '-', '.']).next()?.parse().ok()?, sql })
+        Some(Self {
+            version: name.split(['_', '-', '.']).next()?.parse().ok()?,
+            sql,
+        })
     }
 
     /// Whether it has the line `-- dujiang: contract`: it breaks the previous release, so it runs after a rollout.
@@ -45,7 +48,10 @@ impl Migration {
     }
 
     fn has_directive(&self, word: &str) -> bool {
-        self.sql.lines().any(|line| line.strip_prefix("-- dujiang:").is_some_and(|rest| rest.trim() == word))
+        self.sql.lines().any(|line| {
+            line.strip_prefix("-- dujiang:")
+                .is_some_and(|rest| rest.trim() == word)
+        })
     }
 }
 
@@ -54,7 +60,8 @@ impl Kind for MigrationSetSpec {
 
     const KIND: &'static str = "MigrationSet";
     const PLURAL: &'static str = "migrationsets";
-    const COLUMNS: &'static [(&'static str, &'static str)] = &[("Generation", "/metadata/generation")];
+    const COLUMNS: &'static [(&'static str, &'static str)] =
+        &[("Generation", "/metadata/generation")];
     const RELATED: &'static [&'static str] = &[ApplicationSpec::PLURAL];
     const ACCESS: AccessClass = AccessClass::Platform;
 
@@ -62,7 +69,12 @@ impl Kind for MigrationSetSpec {
         Empty {}
     }
 
-    fn validate(new: &Object<Self>, _: Option<&Object<Self>>, _: &ResourceSet, errors: &mut FieldErrors) {
+    fn validate(
+        new: &Object<Self>,
+        _: Option<&Object<Self>>,
+        _: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
         let (migrations, mut previous) = (&new.spec.migrations, 0);
         for (index, Migration { version, sql }) in migrations.iter().enumerate() {
             let field = format!("spec.migrations[{index}]");
@@ -71,20 +83,31 @@ impl Kind for MigrationSetSpec {
                 &format!("{field}.version"),
                 format!("must exceed {previous}"),
             );
-            errors.require(!sql.contains('\0'), &format!("{field}.sql"), "must not contain a NUL character");
+            errors.require(
+                !sql.contains('\0'),
+                &format!("{field}.sql"),
+                "must not contain a NUL character",
+            );
             previous = *version;
         }
         let bytes: usize = migrations.iter().map(|migration| migration.sql.len()).sum();
-        let message =
-            format!("has {bytes} bytes of SQL, and the limit is {SQL_BYTES_MAX}; omit the oldest migrations");
+        let message = format!(
+            "has {bytes} bytes of SQL, and the limit is {SQL_BYTES_MAX}; omit the oldest migrations"
+        );
         errors.require(bytes <= SQL_BYTES_MAX, "spec.migrations", message);
     }
 
     fn references(resource: &Object<Self>) -> Vec<Reference> {
-        vec![Reference::to::<ApplicationSpec>("metadata.name", resource.name())]
+        vec![Reference::to::<ApplicationSpec>(
+            "metadata.name",
+            resource.name(),
+        )]
     }
 
     fn scope(resource: &Object<Self>) -> Scope {
-        Scope { application: AppId::new(resource.name()).ok(), ..Scope::default() }
+        Scope {
+            application: AppId::new(resource.name()).ok(),
+            ..Scope::default()
+        }
     }
 }

@@ -45,17 +45,28 @@ pub struct Target {
 impl Target {
     /// The object `name` of the kind with that plural.
     pub fn new(kind: &str, name: &str) -> Self {
-        Self { kind: kind.to_owned(), name: name.to_owned(), dc: None }
+        Self {
+            kind: kind.to_owned(),
+            name: name.to_owned(),
+            dc: None,
+        }
     }
 
     fn unit(unit: &UnitId, dc: Option<&DcId>) -> Self {
-        Self { dc: dc.cloned(), ..Self::new(UnitSpec::PLURAL, unit.as_str()) }
+        Self {
+            dc: dc.cloned(),
+            ..Self::new(UnitSpec::PLURAL, unit.as_str())
+        }
     }
 
     /// The authorization scope of an operation on this target.
     pub fn scope(&self) -> Scope {
         let target = Some(format!("{}/{}", self.kind, self.name));
-        Scope { target, data_centers: self.dc.iter().cloned().collect(), ..Scope::default() }
+        Scope {
+            target,
+            data_centers: self.dc.iter().cloned().collect(),
+            ..Scope::default()
+        }
     }
 }
 
@@ -81,13 +92,21 @@ impl OperationSpec {
     /// A spec without a requester.
     pub fn new<P: Params>(params: &P) -> Self {
         let json = serde_json::to_value(params).expect("parameters serialize to JSON");
-        Self { kind: P::TYPE.to_owned(), params: json, target: params.target(), requested_by: String::new() }
+        Self {
+            kind: P::TYPE.to_owned(),
+            params: json,
+            target: params.target(),
+            requested_by: String::new(),
+        }
     }
 
     /// Sets the requester.
     #[must_use]
     pub fn by(self, requester: &str) -> Self {
-        Self { requested_by: requester.to_owned(), ..self }
+        Self {
+            requested_by: requester.to_owned(),
+            ..self
+        }
     }
 
     /// True if this is a run of `P`'s workflow.
@@ -129,19 +148,30 @@ impl Kind for OperationSpec {
     }
 
     fn references(operation: &Operation) -> Vec<Reference> {
-        let unit = operation.spec.unit().filter(|_| !operation.status.state.is_finished());
-        unit.iter().map(|unit| Reference::to::<UnitSpec>("spec.params.unit", unit.as_str())).collect()
+        let unit = operation
+            .spec
+            .unit()
+            .filter(|_| !operation.status.state.is_finished());
+        unit.iter()
+            .map(|unit| Reference::to::<UnitSpec>("spec.params.unit", unit.as_str()))
+            .collect()
     }
 
     fn check_deletion(operation: &Operation) -> Result<(), String> {
         if operation.status.state.is_finished() {
             return Ok(());
         }
-        Err(format!("{} is in progress; wait for it to finish or cancel it", operation.name()))
+        Err(format!(
+            "{} is in progress; wait for it to finish or cancel it",
+            operation.name()
+        ))
     }
 
     fn scope(operation: &Operation) -> Scope {
-        Scope { requested_by: Some(operation.spec.requested_by.clone()), ..operation.spec.target.scope() }
+        Scope {
+            requested_by: Some(operation.spec.requested_by.clone()),
+            ..operation.spec.target.scope()
+        }
     }
 }
 
@@ -196,9 +226,19 @@ pub struct OperationStatus {
 impl OperationStatus {
     /// Appends an event with the epoch of the previous one.
     pub fn log(&mut self, name: &str, reason: impl Into<String>, at: Timestamp) {
-        let epoch = self.events.last().map(|event| event.epoch).unwrap_or_default();
+        let epoch = self
+            .events
+            .last()
+            .map(|event| event.epoch)
+            .unwrap_or_default();
         let (name, reason) = (name.to_owned(), reason.into());
-        self.events.push(OperationEvent { name, at, epoch, reason, rules: Vec::new() });
+        self.events.push(OperationEvent {
+            name,
+            at,
+            epoch,
+            reason,
+            rules: Vec::new(),
+        });
     }
 
     /// Sets the state. A finished operation has no current step and is not paused.

@@ -49,13 +49,18 @@ pub struct Handover {
 
 /// Formats slots as a PostgreSQL `int4multirange`, such as `{[0,99],[200,299]}`.
 pub fn multirange(slots: &[SlotRange]) -> String {
-    let ranges: Vec<_> = slots.iter().map(|it| format!("[{},{}]", it.first.get(), it.last.get())).collect();
+    let ranges: Vec<_> = slots
+        .iter()
+        .map(|it| format!("[{},{}]", it.first.get(), it.last.get()))
+        .collect();
     format!("{{{}}}", ranges.join(","))
 }
 
 /// The slots of these ranges in ascending order.
 pub fn expand(ranges: &[SlotRange]) -> Vec<Slot> {
-    let slots = ranges.iter().flat_map(|range| range.first.get()..=range.last.get());
+    let slots = ranges
+        .iter()
+        .flat_map(|range| range.first.get()..=range.last.get());
     let mut slots: Vec<Slot> = slots.filter_map(Slot::new).collect();
     slots.sort_unstable();
     slots.dedup();
@@ -65,5 +70,11 @@ pub fn expand(ranges: &[SlotRange]) -> Vec<Slot> {
 /// The fewest ranges that cover ascending slots.
 pub fn compress(slots: &[Slot]) -> Vec<SlotRange> {
     let runs = slots.chunk_by(|a, b| a.get() + 1 == b.get());
-    runs.filter_map(|run| Some(SlotRange { first: *run.first()?, last: *run.last()? })).collect()
+    runs.filter_map(|run| {
+        Some(SlotRange {
+            first: *run.first()?,
+            last: *run.last()?,
+        })
+    })
+    .collect()
 }

@@ -57,10 +57,14 @@ pub fn validate(field: &str, parameters: &BTreeMap<String, String>, errors: &mut
 }
 
 fn domain(name: &str) -> Result<Domain, String> {
-    PARAMETERS.iter().find(|(known, _)| *known == name).map(|(_, domain)| *domain).ok_or_else(|| {
-        let hint = suggestion(name, PARAMETERS.iter().map(|(known, _)| *known));
-        format!("is unknown or managed by the platform{hint}")
-    })
+    PARAMETERS
+        .iter()
+        .find(|(known, _)| *known == name)
+        .map(|(_, domain)| *domain)
+        .ok_or_else(|| {
+            let hint = suggestion(name, PARAMETERS.iter().map(|(known, _)| *known));
+            format!("is unknown or managed by the platform{hint}")
+        })
 }
 
 /// Checks that a unit may set a parameter.
@@ -73,43 +77,68 @@ pub fn check(name: &str, value: &str) -> Result<(), String> {
     let within = |number: Option<u64>, min, max| number.is_some_and(|it| (min..=max).contains(&it));
     let (is_valid, expected) = match domain(name)? {
         Domain::Boolean => (["on", "off"].contains(&value), "`on` or `off`".to_owned()),
-        Domain::Integer(min, max) => {
-            (within(quantity(value, &[("", 1)]), min, max), format!("an integer from {min} to {max}"))
-        }
+        Domain::Integer(min, max) => (
+            within(quantity(value, &[("", 1)]), min, max),
+            format!("an integer from {min} to {max}"),
+        ),
         Domain::Real(min, max) => {
             let is_decimal = value.bytes().all(|it| it.is_ascii_digit() || it == b'.');
             let is_within = value.parse().is_ok_and(|it: f64| (min..=max).contains(&it));
-            (is_decimal && is_within, format!("a number from {min} to {max}"))
+            (
+                is_decimal && is_within,
+                format!("a number from {min} to {max}"),
+            )
         }
         Domain::Memory(min, max) => (
-            within(quantity(value, &[("kB", 1), ("MB", MB), ("GB", GB)]), min, max),
+            within(
+                quantity(value, &[("kB", 1), ("MB", MB), ("GB", GB)]),
+                min,
+                max,
+            ),
             format!("{min}kB to {}MB, with the unit kB, MB or GB", max / MB),
         ),
         Domain::Duration(min, max) => {
             let units = [("ms", 1), ("s", 1_000), ("min", 60_000), ("h", 3_600_000)];
             (
-                within(if value == "0" { Some(0) } else { quantity(value, &units) }, min, max),
+                within(
+                    if value == "0" {
+                        Some(0)
+                    } else {
+                        quantity(value, &units)
+                    },
+                    min,
+                    max,
+                ),
                 format!("{min}ms to {}s, with the unit ms, s, min or h", max / 1_000),
             )
         }
     };
-    if is_valid { Ok(()) } else { Err(format!("{value:?} is invalid; expected {expected}")) }
+    if is_valid {
+        Ok(())
+    } else {
+        Err(format!("{value:?} is invalid; expected {expected}"))
+    }
 }
 
 /// Parses digits followed by a unit. PostgreSQL would read a leading zero as octal.
 fn quantity(text: &str, units: &[(&str, u64)]) -> Option<u64> {
     let (digits, unit) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
-    let number = digits.parse::<u64>().ok().filter(|number| number.to_string() == digits)?;
+    let number = digits
+        .parse::<u64>()
+        .ok()
+        .filter(|number| number.to_string() == digits)?;
     number.checked_mul(units.iter().find(|(name, _)| *name == unit)?.1)
 }
 
 /// The major version of `MAJOR.MINOR`. Fails for other text and for versions before 15.
 pub fn major_version(version: &str) -> Result<u64, String> {
     let number = |text| quantity(text, &[("", 1)]);
-    let major = version.split_once('.').and_then(|(major, minor)| number(minor).and(number(major)));
-    major
-        .filter(|major| *major >= 15)
-        .ok_or_else(|| format!("{version:?} is not a PostgreSQL version of 15 or later, such as 15.18"))
+    let major = version
+        .split_once('.')
+        .and_then(|(major, minor)| number(minor).and(number(major)));
+    major.filter(|major| *major >= 15).ok_or_else(|| {
+        format!("{version:?} is not a PostgreSQL version of 15 or later, such as 15.18")
+    })
 }
 
 #[cfg(test)]
@@ -118,9 +147,12 @@ mod tests {
 
     #[test]
     fn validates_names_and_values() {
-        for (name, value) in
-            [("work_mem", "8MB"), ("jit", "off"), ("lock_timeout", "0"), ("random_page_cost", "1.1")]
-        {
+        for (name, value) in [
+            ("work_mem", "8MB"),
+            ("jit", "off"),
+            ("lock_timeout", "0"),
+            ("random_page_cost", "1.1"),
+        ] {
             assert_eq!(check(name, value), Ok(()), "{name}");
         }
         for (name, value) in [

@@ -66,7 +66,9 @@ pub struct DataCenterSpec {
 }
 
 /// The trade-off between failover time and tolerance of stalls, ordered by lease duration.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum TimingProfile {
     /// For dedicated hosts: a lease of 2.5 s, which outlasts a stall of 1.5 s.
@@ -82,7 +84,11 @@ impl TimingProfile {
 
     /// The profile of a platform with these data centers.
     pub fn of<'a>(data_centers: impl IntoIterator<Item = &'a DataCenter>) -> Self {
-        data_centers.into_iter().map(|dc| dc.spec.timing).max().unwrap_or_default()
+        data_centers
+            .into_iter()
+            .map(|dc| dc.spec.timing)
+            .max()
+            .unwrap_or_default()
     }
 }
 
@@ -257,8 +263,16 @@ impl ApplicationSpec {
 
     /// The hostnames that it owns, including those of its DNS zone.
     pub fn dns_names(&self) -> Vec<String> {
-        let declared = self.hostnames.iter().filter(|name| *name != ANY_HOST).cloned();
-        self.dns.iter().flat_map(DnsSpec::host_names).chain(declared).collect()
+        let declared = self
+            .hostnames
+            .iter()
+            .filter(|name| *name != ANY_HOST)
+            .cloned();
+        self.dns
+            .iter()
+            .flat_map(DnsSpec::host_names)
+            .chain(declared)
+            .collect()
     }
 
     /// The port of its cache on each host.
@@ -370,7 +384,13 @@ mod tests {
         let all: Network = "127.0.0.0/8".parse().unwrap();
         assert!(!a.overlaps(b) && a.overlaps(all) && all.overlaps(b));
         assert_eq!(a.host(1).to_string(), "127.0.11.1");
-        for bad in ["127.0.0.1", "127.0.0.1/24", "127.0.11.0/25", "x/24", "0.0.0.0/0"] {
+        for bad in [
+            "127.0.0.1",
+            "127.0.0.1/24",
+            "127.0.11.0/25",
+            "x/24",
+            "0.0.0.0/0",
+        ] {
             assert!(bad.parse::<Network>().is_err(), "{bad}");
         }
     }

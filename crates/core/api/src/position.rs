@@ -8,7 +8,18 @@ use utoipa::ToSchema;
 
 /// A log sequence number, written as PostgreSQL does: `0/3000148`.
 #[derive(
-    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema,
+    Debug,
+    Clone,
+    Copy,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    ToSchema,
 )]
 #[serde(try_from = "String", into = "String")]
 #[schema(value_type = String, example = "0/3000148")]
@@ -50,7 +61,9 @@ impl From<Lsn> for String {
 }
 
 /// A replica's WAL position, ordered by timeline and then by LSN.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema,
+)]
 pub struct Position {
     /// Timeline of the last record held.
     pub timeline: u32,
@@ -80,8 +93,14 @@ mod tests {
 
     #[test]
     fn timeline_outranks_length() {
-        let old = Position { timeline: 1, flushed: Lsn(900) };
-        let new = Position { timeline: 2, flushed: Lsn(100) };
+        let old = Position {
+            timeline: 1,
+            flushed: Lsn(900),
+        };
+        let new = Position {
+            timeline: 2,
+            flushed: Lsn(100),
+        };
         assert!(new > old);
     }
 }

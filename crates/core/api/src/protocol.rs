@@ -57,7 +57,10 @@ pub fn scoped_key(scope: &str, key: &str) -> String {
 
 /// The key that the client sent, given its stored form. A key without a scope is returned unchanged.
 pub fn client_key(stored: &str) -> &str {
-    stored.strip_prefix(KEY_SCOPE_MARK).and_then(|rest| rest.split_once(' ')).map_or(stored, |(_, key)| key)
+    stored
+        .strip_prefix(KEY_SCOPE_MARK)
+        .and_then(|rest| rest.split_once(' '))
+        .map_or(stored, |(_, key)| key)
 }
 
 /// Body of `POST /v1/agents/{host}/report`: an agent's observed state and lease renewals.

@@ -7,7 +7,9 @@ use utoipa::ToSchema;
 
 use crate::platform::{ApplicationSpec, Empty};
 use crate::settings::scope_of;
-use crate::{AccessClass, AppId, FieldErrors, Kind, Object, Reference, Resource, ResourceSet, Scope};
+use crate::{
+    AccessClass, AppId, FieldErrors, Kind, Object, Reference, Resource, ResourceSet, Scope,
+};
 
 const OPENAPI_BYTES_MAX: usize = 192 << 10;
 
@@ -70,23 +72,38 @@ pub struct SubscriptionSpec {
 }
 
 /// Checks that `hostname` is a DNS name that no application other than `owner` has, and no API of another.
-pub(crate) fn check_hostname(hostname: &str, owner: &str, others: &ResourceSet) -> Result<(), String> {
+pub(crate) fn check_hostname(
+    hostname: &str,
+    owner: &str,
+    others: &ResourceSet,
+) -> Result<(), String> {
     let is_label = |label: &str| {
         let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
-        (1..=63).contains(&label.len()) && label.bytes().all(is_allowed) && label.trim_matches('-') == label
+        (1..=63).contains(&label.len())
+            && label.bytes().all(is_allowed)
+            && label.trim_matches('-') == label
     };
-    let has_domain = hostname.rsplit_once('.').is_some_and(|(_, last)| last.starts_with(char::is_alphabetic));
+    let has_domain = hostname
+        .rsplit_once('.')
+        .is_some_and(|(_, last)| last.starts_with(char::is_alphabetic));
     if !(has_domain && hostname.len() <= 253 && hostname.split('.').all(is_label)) {
-        return Err(format!("{hostname:?} is not a lowercase DNS name, such as shop.example"));
+        return Err(format!(
+            "{hostname:?} is not a lowercase DNS name, such as shop.example"
+        ));
     }
     let applications = others.list::<ApplicationSpec>();
     let has_it = |spec: &ApplicationSpec| spec.dns_names().iter().any(|name| name == hostname);
-    let application = applications.iter().find(|it| it.name() != owner && has_it(&it.spec));
-    let apis = others.list::<ApiSpec>();
-    let api = apis
+    let application = applications
         .iter()
-        .find(|it| it.spec.application.as_str() != owner && it.spec.hostname.as_deref() == Some(hostname));
-    match application.map(Resource::name).or(api.map(|it| it.spec.application.as_str())) {
+        .find(|it| it.name() != owner && has_it(&it.spec));
+    let apis = others.list::<ApiSpec>();
+    let api = apis.iter().find(|it| {
+        it.spec.application.as_str() != owner && it.spec.hostname.as_deref() == Some(hostname)
+    });
+    match application
+        .map(Resource::name)
+        .or(api.map(|it| it.spec.application.as_str()))
+    {
         Some(other) => Err(format!("{hostname} belongs to {other}")),
         None => Ok(()),
     }
@@ -133,7 +150,10 @@ impl Kind for ApiSpec {
             "must start with '/'",
         );
         if let Some(hostname) = &spec.hostname {
-            errors.check("spec.hostname", check_hostname(hostname, spec.application.as_str(), others));
+            errors.check(
+                "spec.hostname",
+                check_hostname(hostname, spec.application.as_str(), others),
+            );
             let application = others.get::<ApplicationSpec>(spec.application.as_str());
             let is_public = application.is_some_and(|it| it.spec.dns_names().contains(hostname));
             errors.require(
@@ -141,7 +161,11 @@ impl Kind for ApiSpec {
                 "spec.hostname",
                 "the application serves it without API keys; choose another",
             );
-            errors.require(spec.zone == Some(PublicationZone::Dmz), "spec.hostname", "requires `zone: dmz`");
+            errors.require(
+                spec.zone == Some(PublicationZone::Dmz),
+                "spec.hostname",
+                "requires `zone: dmz`",
+            );
         }
         if let Some(openapi) = &spec.openapi {
             let is_document = openapi["openapi"].is_string() && openapi["paths"].is_object();
@@ -150,12 +174,19 @@ impl Kind for ApiSpec {
                 "spec.openapi",
                 "must be an OpenAPI 3 document with `openapi` and `paths`",
             );
-            errors.require(openapi.to_string().len() <= OPENAPI_BYTES_MAX, "spec.openapi", "exceeds 192 KiB");
+            errors.require(
+                openapi.to_string().len() <= OPENAPI_BYTES_MAX,
+                "spec.openapi",
+                "exceeds 192 KiB",
+            );
         }
     }
 
     fn references(api: &Object<Self>) -> Vec<Reference> {
-        vec![Reference::to::<ApplicationSpec>("spec.application", &api.spec.application)]
+        vec![Reference::to::<ApplicationSpec>(
+            "spec.application",
+            &api.spec.application,
+        )]
     }
 
     fn scope(api: &Object<Self>) -> Scope {
@@ -187,23 +218,39 @@ impl Kind for SubscriptionSpec {
         errors: &mut FieldErrors,
     ) {
         let spec = &new.spec;
-        errors.range("spec.requests_per_second", spec.requests_per_second, 1..=1_000_000);
-        errors.require(old.is_none_or(|old| old.spec.api == spec.api), "spec.api", "cannot change");
+        errors.range(
+            "spec.requests_per_second",
+            spec.requests_per_second,
+            1..=1_000_000,
+        );
+        errors.require(
+            old.is_none_or(|old| old.spec.api == spec.api),
+            "spec.api",
+            "cannot change",
+        );
         errors.require(
             spec.application.is_some() != spec.key_sha256.is_some(),
             "spec",
             "needs either application or key_sha256",
         );
-        let Some(api) = others.get::<ApiSpec>(&spec.api) else { return };
+        let Some(api) = others.get::<ApiSpec>(&spec.api) else {
+            return;
+        };
         errors.require(
             old.is_some() || api.spec.sunset.is_none(),
             "spec.api",
             "is deprecated; subscribe to a later version",
         );
         if let Some(digest) = &spec.key_sha256 {
-            let is_digest =
-                digest.len() == 64 && digest.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'));
-            errors.require(is_digest, "spec.key_sha256", "must be 64 lowercase hexadecimal digits");
+            let is_digest = digest.len() == 64
+                && digest
+                    .bytes()
+                    .all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'));
+            errors.require(
+                is_digest,
+                "spec.key_sha256",
+                "must be 64 lowercase hexadecimal digits",
+            );
             errors.require(
                 api.spec.hostname.is_some(),
                 "spec.api",
@@ -221,10 +268,17 @@ impl Kind for SubscriptionSpec {
             .application
             .iter()
             .map(|it| Reference::to::<ApplicationSpec>("spec.application", it));
-        consumer.chain([Reference::to::<ApiSpec>("spec.api", &subscription.spec.api)]).collect()
+        consumer
+            .chain([Reference::to::<ApiSpec>("spec.api", &subscription.spec.api)])
+            .collect()
     }
 
     fn scope(subscription: &Object<Self>) -> Scope {
-        subscription.spec.application.as_ref().map(|it| scope_of(it.as_str())).unwrap_or_default()
+        subscription
+            .spec
+            .application
+            .as_ref()
+            .map(|it| scope_of(it.as_str()))
+            .unwrap_or_default()
     }
 }

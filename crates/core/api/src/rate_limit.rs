@@ -48,7 +48,9 @@ impl RateLimiter {
     /// Time until the next event is allowed; `None` if it is allowed now.
     pub fn retry_after(self, rate: Rate, now: Duration) -> Option<Duration> {
         let backlog = self.idle_at.saturating_sub(now) + rate.interval;
-        backlog.checked_sub(rate.interval * rate.burst).filter(|wait| !wait.is_zero())
+        backlog
+            .checked_sub(rate.interval * rate.burst)
+            .filter(|wait| !wait.is_zero())
     }
 
     /// True if the full burst is available, so that the limiter can be dropped.
@@ -65,8 +67,11 @@ mod tests {
     fn allows_burst_then_sustained_rate() {
         let ms = Duration::from_millis;
         let (rate, mut limiter) = (Rate::new(200, ms(50)), RateLimiter::default());
-        let allowed =
-            |limiter: &mut RateLimiter, at| (0..1_000).filter(|_| limiter.try_acquire(rate, ms(at))).count();
+        let allowed = |limiter: &mut RateLimiter, at| {
+            (0..1_000)
+                .filter(|_| limiter.try_acquire(rate, ms(at)))
+                .count()
+        };
         assert_eq!(allowed(&mut limiter, 1_000), 200);
         assert_eq!(allowed(&mut limiter, 1_049), 0);
         assert_eq!(limiter.retry_after(rate, ms(1_049)), Some(ms(1)));

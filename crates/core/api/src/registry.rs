@@ -49,20 +49,27 @@ pub struct DynKind {
     /// See [`Kind::scope`]. A corrupt resource is global.
     pub scope: fn(&Document) -> Scope,
     create: fn(&Value, Timestamp) -> Result<Document, FieldError>,
-    validate: fn(&Document, Option<&Document>, &ResourceSet, &mut FieldErrors) -> serde_json::Result<()>,
+    validate:
+        fn(&Document, Option<&Document>, &ResourceSet, &mut FieldErrors) -> serde_json::Result<()>,
     references: fn(&Document) -> Vec<Reference>,
     check_deletion: fn(&Document) -> Result<(), String>,
 }
 
 impl DynKind {
     fn of<K: Kind>() -> Self {
-        let column = |&(name, pointer): &(&str, &str)| Column { name: name.into(), pointer: pointer.into() };
+        let column = |&(name, pointer): &(&str, &str)| Column {
+            name: name.into(),
+            pointer: pointer.into(),
+        };
         Self {
             info: KindInfo {
                 kind: K::KIND.to_owned(),
                 plural: K::PLURAL.to_owned(),
                 short_names: K::SHORT_NAMES.iter().map(ToString::to_string).collect(),
-                description: json!(K::schema())["description"].as_str().unwrap_or_default().to_owned(),
+                description: json!(K::schema())["description"]
+                    .as_str()
+                    .unwrap_or_default()
+                    .to_owned(),
                 writable: K::WRITABLE,
                 holds_data: K::HOLDS_DATA,
                 columns: K::COLUMNS.iter().map(column).collect(),
@@ -71,7 +78,12 @@ impl DynKind {
             related: K::RELATED,
             privileged_fields: K::PRIVILEGED_FIELDS,
             schemas: collect_schemas::<Object<K>>,
-            scope: |document| document.typed().map(|resource| K::scope(&resource)).unwrap_or_default(),
+            scope: |document| {
+                document
+                    .typed()
+                    .map(|resource| K::scope(&resource))
+                    .unwrap_or_default()
+            },
             create: |spec, now| {
                 let mut spec: K = decode("spec", spec)?;
                 spec.set_defaults();
@@ -79,16 +91,27 @@ impl DynKind {
                 Ok(Resource::new("", spec, status).to_document())
             },
             validate: |new, old, others, errors| {
-                K::validate(&new.typed()?, old.map(Document::typed).transpose()?.as_ref(), others, errors);
+                K::validate(
+                    &new.typed()?,
+                    old.map(Document::typed).transpose()?.as_ref(),
+                    others,
+                    errors,
+                );
                 Ok(())
             },
             references: |document| {
-                document.typed().map(|resource| K::references(&resource)).unwrap_or_default()
+                document
+                    .typed()
+                    .map(|resource| K::references(&resource))
+                    .unwrap_or_default()
             },
             check_deletion: |document| match document.typed() {
                 Ok(resource) => K::check_deletion(&resource),
                 Err(_) if K::DELETABLE_IF_CORRUPT => Ok(()),
-                Err(error) => Err(format!("{} is corrupt and may still be in use: {error}", document.name())),
+                Err(error) => Err(format!(
+                    "{} is corrupt and may still be in use: {error}",
+                    document.name()
+                )),
             },
         }
     }
@@ -100,8 +123,15 @@ impl DynKind {
 
     /// Stands in for a resource that cannot be decoded.
     pub fn placeholder(&self, name: &str) -> Document {
-        let metadata = ObjectMeta { name: name.to_owned(), ..ObjectMeta::default() };
-        Document { kind: self.info.kind.clone().into(), metadata, ..Document::default() }
+        let metadata = ObjectMeta {
+            name: name.to_owned(),
+            ..ObjectMeta::default()
+        };
+        Document {
+            kind: self.info.kind.clone().into(),
+            metadata,
+            ..Document::default()
+        }
     }
 
     /// Decodes a client's document and applies defaults. The status, the server's metadata, and omitted labels,
@@ -114,14 +144,27 @@ impl DynKind {
         now: Timestamp,
     ) -> Result<Document, FieldError> {
         check_name(name).map_err(|error| FieldError::new("metadata.name", error.to_string()))?;
-        let Input { api_version, kind, metadata, spec, .. } = decode("", input)?;
+        let Input {
+            api_version,
+            kind,
+            metadata,
+            spec,
+            ..
+        } = decode("", input)?;
         for (field, actual, expected) in [
             ("apiVersion", api_version, API_VERSION),
             ("kind", kind, self.info.kind.as_str()),
-            ("metadata.name", Some(metadata.name).filter(|name| !name.is_empty()), name),
+            (
+                "metadata.name",
+                Some(metadata.name).filter(|name| !name.is_empty()),
+                name,
+            ),
         ] {
             if let Some(actual) = actual.filter(|actual| actual != expected) {
-                return Err(FieldError::new(field, format!("expected {expected:?}, found {actual:?}")));
+                return Err(FieldError::new(
+                    field,
+                    format!("expected {expected:?}, found {actual:?}"),
+                ));
             }
         }
         let mut new = (self.create)(&spec, now)?;
@@ -161,7 +204,10 @@ impl Registry {
     /// Adds a kind. Panics if one of its names is taken.
     pub fn register<K: Kind>(&mut self) {
         for name in [K::KIND, K::PLURAL].iter().chain(K::SHORT_NAMES) {
-            assert!(self.find(name).is_none(), "the kind name {name} is registered twice");
+            assert!(
+                self.find(name).is_none(),
+                "the kind name {name} is registered twice"
+            );
         }
         self.0.push(DynKind::of::<K>());
     }
@@ -191,7 +237,9 @@ impl Registry {
 
     /// The kinds whose resources can depend on those of `kind`.
     pub fn dependent_kinds(&self, kind: &DynKind) -> Vec<&DynKind> {
-        self.iter().filter(|other| other.related.contains(&kind.info.plural.as_str())).collect()
+        self.iter()
+            .filter(|other| other.related.contains(&kind.info.plural.as_str()))
+            .collect()
     }
 
     /// Validates the metadata, references and spec of `new`. `others` must not contain `old`.
@@ -213,7 +261,11 @@ impl Registry {
         if let Err(error) = (kind.validate)(new, old, others, &mut errors) {
             errors.add("", format!("the stored resource is corrupt: {error}"));
         }
-        if errors.0.is_empty() { Ok(()) } else { Err(errors.0) }
+        if errors.0.is_empty() {
+            Ok(())
+        } else {
+            Err(errors.0)
+        }
     }
 
     fn validate_metadata(
@@ -223,26 +275,51 @@ impl Registry {
         others: &ResourceSet,
         errors: &mut FieldErrors,
     ) {
-        let ObjectMeta { labels, owners, finalizers, .. } = metadata;
+        let ObjectMeta {
+            labels,
+            owners,
+            finalizers,
+            ..
+        } = metadata;
         errors.length("metadata.labels", labels.len(), 0..=METADATA_ITEMS_MAX);
         errors.length("metadata.owners", owners.len(), 0..=METADATA_ITEMS_MAX);
-        errors.length("metadata.finalizers", finalizers.len(), 0..=METADATA_ITEMS_MAX);
+        errors.length(
+            "metadata.finalizers",
+            finalizers.len(),
+            0..=METADATA_ITEMS_MAX,
+        );
         let is_short = |text: &String| text.len() <= METADATA_LEN_MAX;
         let too_long = format!("an entry exceeds {METADATA_LEN_MAX} bytes");
-        errors.require(labels.keys().chain(labels.values()).all(is_short), "metadata.labels", &too_long);
-        errors.require(finalizers.iter().all(is_short), "metadata.finalizers", &too_long);
+        errors.require(
+            labels.keys().chain(labels.values()).all(is_short),
+            "metadata.labels",
+            &too_long,
+        );
+        errors.require(
+            finalizers.iter().all(is_short),
+            "metadata.finalizers",
+            &too_long,
+        );
         for (index, owner) in owners.iter().enumerate().take(METADATA_ITEMS_MAX) {
             let field = format!("metadata.owners[{index}]");
-            if self.find(&owner.kind).is_none_or(|other| !kind.related.contains(&other.info.plural.as_str()))
+            if self
+                .find(&owner.kind)
+                .is_none_or(|other| !kind.related.contains(&other.info.plural.as_str()))
             {
-                errors.add(&field, format!("kind {} cannot own {}", owner.kind, kind.info.plural));
+                errors.add(
+                    &field,
+                    format!("kind {} cannot own {}", owner.kind, kind.info.plural),
+                );
             } else if others
                 .document(&owner.kind, &owner.name)
                 .is_none_or(|other| other.metadata.uid != owner.uid)
             {
                 errors.add(
                     &field,
-                    format!("{} {} with UID {} does not exist", owner.kind, owner.name, owner.uid),
+                    format!(
+                        "{} {} with UID {} does not exist",
+                        owner.kind, owner.name, owner.uid
+                    ),
                 );
             }
         }
@@ -256,12 +333,19 @@ impl Registry {
         others: &ResourceSet,
     ) -> Result<(), String> {
         (kind.check_deletion)(target)?;
-        let is_target = |other_kind: &str, name: &str| other_kind == kind.info.kind && name == target.name();
+        let is_target =
+            |other_kind: &str, name: &str| other_kind == kind.info.kind && name == target.name();
         let mut dependents = Vec::new();
         for dependent in self.dependent_kinds(kind) {
             for other in others.documents(&dependent.info.kind) {
-                if (dependent.references)(other).iter().any(|to| is_target(to.kind, &to.name))
-                    || other.metadata.owners.iter().any(|owner| is_target(&owner.kind, &owner.name))
+                if (dependent.references)(other)
+                    .iter()
+                    .any(|to| is_target(to.kind, &to.name))
+                    || other
+                        .metadata
+                        .owners
+                        .iter()
+                        .any(|owner| is_target(&owner.kind, &owner.name))
                 {
                     dependents.push(dependent.key(other.name()));
                 }
@@ -270,7 +354,11 @@ impl Registry {
         if dependents.is_empty() {
             return Ok(());
         }
-        Err(format!("{} is in use by {}; change or delete those first", target.name(), join(dependents)))
+        Err(format!(
+            "{} is in use by {}; change or delete those first",
+            target.name(),
+            join(dependents)
+        ))
     }
 
     /// Offline admission: decodes a document, validates it against `set` and inserts it. An invalid document is
@@ -283,7 +371,11 @@ impl Registry {
     ) -> Result<Document, Vec<FieldError>> {
         let word = input["kind"].as_str().unwrap_or_default();
         let Some(kind) = self.find(word).filter(|kind| kind.info.writable) else {
-            let writable = join(self.iter().filter(|kind| kind.info.writable).map(|kind| &kind.info.kind));
+            let writable = join(
+                self.iter()
+                    .filter(|kind| kind.info.writable)
+                    .map(|kind| &kind.info.kind),
+            );
             return Err(vec![FieldError::new(
                 "kind",
                 format!("{word:?} cannot be applied; use one of {writable}"),

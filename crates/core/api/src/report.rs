@@ -229,7 +229,10 @@ impl GatewayReport {
     /// Adds another gateway's counters, and keeps the older table version.
     pub fn merge(&mut self, other: &Self) {
         self.table = self.table.min(other.table);
-        for (sums, counts) in [(&mut self.in_flight, &other.in_flight), (&mut self.held, &other.held)] {
+        for (sums, counts) in [
+            (&mut self.in_flight, &other.in_flight),
+            (&mut self.held, &other.held),
+        ] {
             for (unit, count) in counts {
                 let sum = sums.entry(unit.clone()).or_default();
                 *sum = sum.saturating_add(*count);

@@ -18,10 +18,18 @@ struct Term {
 impl Selector {
     /// Whether the labels satisfy every term. As in Kubernetes, `key!=value` also matches if the key is absent.
     pub fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
-        self.0.iter().all(|Term { key, value, negated }| {
-            labels.get(key).is_some_and(|actual| value.as_ref().is_none_or(|value| value == actual))
-                != *negated
-        })
+        self.0.iter().all(
+            |Term {
+                 key,
+                 value,
+                 negated,
+             }| {
+                labels
+                    .get(key)
+                    .is_some_and(|actual| value.as_ref().is_none_or(|value| value == actual))
+                    != *negated
+            },
+        )
     }
 }
 
@@ -30,17 +38,30 @@ impl FromStr for Selector {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let parse = |term: &str| {
-            let (key, negated_key, value) = match term.split_once("==").or_else(|| term.split_once('=')) {
+            let (key, negated_key, value) = match term
+                .split_once("==")
+                .or_else(|| term.split_once('='))
+            {
                 Some((key, value)) => (key, key.strip_suffix('!'), Some(value.trim().to_owned())),
                 None => (term, term.strip_prefix('!'), None),
             };
             let key = negated_key.unwrap_or(key).trim();
             if key.is_empty() || key.contains(['!', '=', ' ', '(', ')']) {
-                return Err(format!("{term:?} is not one of key=value, key!=value, key or !key"));
+                return Err(format!(
+                    "{term:?} is not one of key=value, key!=value, key or !key"
+                ));
             }
-            Ok(Term { key: key.to_owned(), value, negated: negated_key.is_some() })
+            Ok(Term {
+                key: key.to_owned(),
+                value,
+                negated: negated_key.is_some(),
+            })
         };
-        text.split_terminator(',').map(str::trim).map(parse).collect::<Result<_, _>>().map(Self)
+        text.split_terminator(',')
+            .map(str::trim)
+            .map(parse)
+            .collect::<Result<_, _>>()
+            .map(Self)
     }
 }
 
@@ -51,8 +72,19 @@ mod tests {
     #[test]
     fn parses_and_matches() {
         let labels = BTreeMap::from([("tier".to_owned(), "gold".to_owned())]);
-        let matches = |text: &str| text.parse::<Selector>().map(|selector| selector.matches(&labels));
-        for text in ["", "tier", "tier=gold", "tier==gold", "tier!=tin", "zone!=dmz", "tier = gold, !zone"] {
+        let matches = |text: &str| {
+            text.parse::<Selector>()
+                .map(|selector| selector.matches(&labels))
+        };
+        for text in [
+            "",
+            "tier",
+            "tier=gold",
+            "tier==gold",
+            "tier!=tin",
+            "zone!=dmz",
+            "tier = gold, !zone",
+        ] {
             assert_eq!(matches(text), Ok(true), "{text}");
         }
         for text in ["zone", "!tier", "tier=tin", "tier!=gold", "tier=gold,zone"] {

@@ -50,7 +50,15 @@ impl ConfigStatus {
         let current = self.history.first();
         if current.is_none_or(|current| current.values != *values) {
             let version = current.map_or(1, |current| current.version + 1);
-            self.history.insert(0, ConfigVersion { version, values: values.clone(), by: by.to_owned(), at });
+            self.history.insert(
+                0,
+                ConfigVersion {
+                    version,
+                    values: values.clone(),
+                    by: by.to_owned(),
+                    at,
+                },
+            );
             self.history.truncate(HISTORY_MAX);
         }
     }
@@ -67,15 +75,29 @@ pub struct SecretSpec {
 /// Validates the keys and the size of settings.
 pub fn validate(field: &str, values: &BTreeMap<String, String>, errors: &mut FieldErrors) {
     let is_key = |key: &String| {
-        !key.is_empty() && key.bytes().all(|it| it.is_ascii_alphanumeric() || b"._-".contains(&it))
+        !key.is_empty()
+            && key
+                .bytes()
+                .all(|it| it.is_ascii_alphanumeric() || b"._-".contains(&it))
     };
-    errors.require(values.keys().all(is_key), field, "a key consists of letters, digits, '.', '_' and '-'");
-    errors.require(serde_json::json!(values).to_string().len() <= BYTES_MAX, field, "exceeds 16 KiB");
+    errors.require(
+        values.keys().all(is_key),
+        field,
+        "a key consists of letters, digits, '.', '_' and '-'",
+    );
+    errors.require(
+        serde_json::json!(values).to_string().len() <= BYTES_MAX,
+        field,
+        "exceeds 16 KiB",
+    );
 }
 
 /// The scope of a resource that belongs to an application.
 pub(crate) fn scope_of(application: &str) -> Scope {
-    Scope { target: Some(ApplicationSpec::key(application)), ..Scope::default() }
+    Scope {
+        target: Some(ApplicationSpec::key(application)),
+        ..Scope::default()
+    }
 }
 
 impl Kind for ConfigSpec {
@@ -83,8 +105,10 @@ impl Kind for ConfigSpec {
 
     const KIND: &'static str = "Config";
     const PLURAL: &'static str = "configs";
-    const COLUMNS: &'static [(&'static str, &'static str)] =
-        &[("Version", "/status/history/0/version"), ("Changed by", "/status/history/0/by")];
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("Version", "/status/history/0/version"),
+        ("Changed by", "/status/history/0/by"),
+    ];
     const RELATED: &'static [&'static str] = &[ApplicationSpec::PLURAL];
     const ACCESS: AccessClass = AccessClass::Workload;
 
@@ -92,12 +116,20 @@ impl Kind for ConfigSpec {
         ConfigStatus::default()
     }
 
-    fn validate(new: &Object<Self>, _: Option<&Object<Self>>, _: &ResourceSet, errors: &mut FieldErrors) {
+    fn validate(
+        new: &Object<Self>,
+        _: Option<&Object<Self>>,
+        _: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
         validate("spec.values", &new.spec.values, errors);
     }
 
     fn references(config: &Object<Self>) -> Vec<Reference> {
-        vec![Reference::to::<ApplicationSpec>("metadata.name", config.name())]
+        vec![Reference::to::<ApplicationSpec>(
+            "metadata.name",
+            config.name(),
+        )]
     }
 
     fn scope(config: &Object<Self>) -> Scope {
@@ -119,12 +151,20 @@ impl Kind for SecretSpec {
         Empty {}
     }
 
-    fn validate(new: &Object<Self>, _: Option<&Object<Self>>, _: &ResourceSet, errors: &mut FieldErrors) {
+    fn validate(
+        new: &Object<Self>,
+        _: Option<&Object<Self>>,
+        _: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
         validate("spec.secrets", &new.spec.secrets, errors);
     }
 
     fn references(secret: &Object<Self>) -> Vec<Reference> {
-        vec![Reference::to::<ApplicationSpec>("metadata.name", secret.name())]
+        vec![Reference::to::<ApplicationSpec>(
+            "metadata.name",
+            secret.name(),
+        )]
     }
 
     fn scope(secret: &Object<Self>) -> Scope {

@@ -79,7 +79,9 @@ pub struct UnitView {
 impl UnitView {
     /// Whether the home's report is fresh.
     pub fn is_home_reporting(&self) -> bool {
-        self.replicas.get(&self.unit.status.home).is_some_and(|replica| replica.reporting)
+        self.replicas
+            .get(&self.unit.status.home)
+            .is_some_and(|replica| replica.reporting)
     }
 }
 

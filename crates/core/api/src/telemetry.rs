@@ -126,12 +126,17 @@ pub const SLO_WINDOW_DAYS: u32 = 14;
 
 impl Slo {
     /// Bucket bounds of the gateways' latency histogram.
-    pub const THRESHOLDS_MS: [u32; 12] = [1, 5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000];
+    pub const THRESHOLDS_MS: [u32; 12] =
+        [1, 5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000];
 }
 
 impl Default for Slo {
     fn default() -> Self {
-        Self { availability: Ratio(999_000), latency: Ratio(990_000), threshold_ms: 500 }
+        Self {
+            availability: Ratio(999_000),
+            latency: Ratio(990_000),
+            threshold_ms: 500,
+        }
     }
 }
 
@@ -155,10 +160,14 @@ impl FromStr for Ratio {
         let number = text.strip_suffix('%').ok_or_else(invalid)?;
         let (whole, part) = number.split_once('.').unwrap_or((number, ""));
         let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
-        if whole.is_empty() || whole.len() > 2 || part.len() > 4 || !digits(whole) || !digits(part) {
+        if whole.is_empty() || whole.len() > 2 || part.len() > 4 || !digits(whole) || !digits(part)
+        {
             return Err(invalid());
         }
-        format!("{whole}{part:0<4}").parse().map(Self).map_err(|_| invalid())
+        format!("{whole}{part:0<4}")
+            .parse()
+            .map(Self)
+            .map_err(|_| invalid())
     }
 }
 
@@ -194,7 +203,17 @@ mod tests {
         for text in ["99.9%", "99%", "99.9999%", "0.05%", "50%"] {
             assert_eq!(text.parse::<Ratio>().unwrap().to_string(), text);
         }
-        for invalid in ["", "99", "%", "100%", "99.99999%", "-1%", "9 %", ".5%", "99,9%"] {
+        for invalid in [
+            "",
+            "99",
+            "%",
+            "100%",
+            "99.99999%",
+            "-1%",
+            "9 %",
+            ".5%",
+            "99,9%",
+        ] {
             assert!(invalid.parse::<Ratio>().is_err(), "{invalid}");
         }
         assert!(("99.95%".parse::<Ratio>().unwrap().as_f64() - 0.9995).abs() < 1e-9);
@@ -204,6 +223,9 @@ mod tests {
     fn slo_fields_have_defaults() {
         let slo: Slo = serde_json::from_str(r#"{"availability": "99.99%"}"#).unwrap();
         assert_eq!(slo.availability.to_string(), "99.99%");
-        assert_eq!((slo.latency, slo.threshold_ms), (Slo::default().latency, 500));
+        assert_eq!(
+            (slo.latency, slo.threshold_ms),
+            (Slo::default().latency, 500)
+        );
     }
 }

@@ -9,12 +9,16 @@ pub const SCOPE_KINDS: [&str; 3] = ["tenants", "projects", "environments"];
 
 /// Whether `name` is `scope` or lies within it.
 pub fn is_within(name: &str, scope: &str) -> bool {
-    name.strip_prefix(scope).is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
+    name.strip_prefix(scope)
+        .is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
 }
 
 /// The names of the tenant, project and environment that `name` is or lies within, outermost first.
 pub fn scopes(name: &str) -> impl Iterator<Item = &str> {
-    let ends = name.match_indices('-').map(|(index, _)| index).chain([name.len()]);
+    let ends = name
+        .match_indices('-')
+        .map(|(index, _)| index)
+        .chain([name.len()]);
     ends.take(SCOPE_KINDS.len()).map(|end| &name[..end])
 }
 
@@ -35,7 +39,10 @@ pub fn parent(name: &str) -> Option<&str> {
 
 /// The store key of the scope with this name; `None` if the name has too many parts.
 pub fn scope_key(scope: &str) -> Option<String> {
-    Some(format!("{}/{scope}", SCOPE_KINDS.get(scope.matches('-').count())?))
+    Some(format!(
+        "{}/{scope}",
+        SCOPE_KINDS.get(scope.matches('-').count())?
+    ))
 }
 
 #[cfg(test)]
@@ -46,9 +53,15 @@ mod tests {
     fn splits_names_into_scopes() {
         assert!(scopes("emei-loans-dev-web-1").eq(["emei", "emei-loans", "emei-loans-dev"]));
         assert_eq!(parent("emei-loans-dev-web-1"), Some("emei-loans-dev"));
-        assert_eq!((parent("emei-loans-dev"), parent("emei")), (Some("emei-loans"), None));
+        assert_eq!(
+            (parent("emei-loans-dev"), parent("emei")),
+            (Some("emei-loans"), None)
+        );
         assert_eq!((tenant("emei"), environment("emei-loans")), ("emei", None));
-        assert_eq!(scope_key("emei-loans").as_deref(), Some("projects/emei-loans"));
+        assert_eq!(
+            scope_key("emei-loans").as_deref(),
+            Some("projects/emei-loans")
+        );
         assert_eq!(scope_key("emei-loans-dev-web"), None);
     }
 

@@ -13,7 +13,9 @@ use utoipa::ToSchema;
 use crate::health::RebuildRequest;
 use crate::ownership::{Handover, Ownership, ReplicationLink};
 use crate::platform::TimingProfile;
-use crate::{AppId, Condition, DcId, Epoch, HostId, OperationId, RegionId, Resource, Slot, SlotRange};
+use crate::{
+    AppId, Condition, DcId, Epoch, HostId, OperationId, RegionId, Resource, Slot, SlotRange,
+};
 
 /// A unit resource.
 pub type Unit = Resource<UnitSpec, UnitStatus>;
@@ -108,20 +110,32 @@ impl UnitSpec {
 
     /// The name of the unit's backup repository. The default one need not exist.
     pub fn repository(&self) -> &str {
-        self.backup_repository.as_deref().unwrap_or(crate::backup::DEFAULT_REPOSITORY)
+        self.backup_repository
+            .as_deref()
+            .unwrap_or(crate::backup::DEFAULT_REPOSITORY)
     }
 }
 
 impl Unit {
     /// The PostgreSQL version that replicas start with, if the unit specifies one.
     pub fn version(&self) -> Option<&str> {
-        self.status.version.as_deref().or(self.spec.version.as_deref())
+        self.status
+            .version
+            .as_deref()
+            .or(self.spec.version.as_deref())
     }
 
     /// The generation and the slots of the primary's fence, once the unit has taken part in a transfer.
     pub fn fenced_slots(&self) -> Option<(u64, &[SlotRange])> {
         let generation = self.metadata.generation + self.status.ownership.as_ref()?.generation;
-        Some((generation, if self.status.is_fenced() { &[] } else { &self.spec.slots }))
+        Some((
+            generation,
+            if self.status.is_fenced() {
+                &[]
+            } else {
+                &self.spec.slots
+            },
+        ))
     }
 }
 
@@ -349,7 +363,9 @@ impl UnitStatus {
 
     /// Whether an activation has replaced the data of a replica that has seen no later epoch than this.
     pub fn supersedes(&self, epoch_seen: Epoch) -> bool {
-        self.activation.as_ref().is_some_and(|activation| epoch_seen < activation.epoch)
+        self.activation
+            .as_ref()
+            .is_some_and(|activation| epoch_seen < activation.epoch)
     }
 
     /// The host of the replica in a data center.
@@ -359,7 +375,9 @@ impl UnitStatus {
 
     /// The placement of the replica on a host, if there is one.
     pub fn placement_on(&self, host: &HostId) -> Option<&Placement> {
-        self.placement.values().find(|placement| placement.host == *host)
+        self.placement
+            .values()
+            .find(|placement| placement.host == *host)
     }
 
     /// Whether the replica in a data center is in the same region as the home.
@@ -370,16 +388,23 @@ impl UnitStatus {
 
     /// Whether a claim depends on the replica in a data center.
     pub fn is_claimed(&self, dc: &DcId) -> bool {
-        self.claims.iter().any(|claim| claim.primary == *dc || claim.set.members.contains(dc))
+        self.claims
+            .iter()
+            .any(|claim| claim.primary == *dc || claim.set.members.contains(dc))
     }
 
     /// The unverified interval that has not ended, if there is one.
     pub fn open_unverified(&self) -> Option<&UnverifiedInterval> {
-        self.unverified.iter().find(|interval| interval.until.is_none())
+        self.unverified
+            .iter()
+            .find(|interval| interval.until.is_none())
     }
 
     /// The sync set that the current primary must enforce, if there is one yet.
     pub fn desired_set(&self) -> Option<&SyncSet> {
-        self.claims.last().filter(|c| c.epoch == self.epoch).map(|c| &c.set)
+        self.claims
+            .last()
+            .filter(|c| c.epoch == self.epoch)
+            .map(|c| &c.set)
     }
 }

@@ -59,8 +59,19 @@ fn default_home() -> bool {
 impl LocalUnit {
     /// True if both entries can share a connection pool.
     pub fn same_database(&self, other: &Self) -> bool {
-        (&self.host, self.port, &self.database, &self.role, self.password_generation)
-            == (&other.host, other.port, &other.database, &other.role, other.password_generation)
+        (
+            &self.host,
+            self.port,
+            &self.database,
+            &self.role,
+            self.password_generation,
+        ) == (
+            &other.host,
+            other.port,
+            &other.database,
+            &other.role,
+            other.password_generation,
+        )
     }
 }
 

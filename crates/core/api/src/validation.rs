@@ -20,7 +20,10 @@ pub struct FieldError {
 impl FieldError {
     /// Creates an error.
     pub fn new(field: &str, message: impl Into<String>) -> Self {
-        Self { field: field.to_owned(), message: message.into() }
+        Self {
+            field: field.to_owned(),
+            message: message.into(),
+        }
     }
 
     /// Converts a deserialization error in the value at `path`, with a suggestion for an unknown field or variant.
@@ -29,8 +32,13 @@ impl FieldError {
         let cause = error.inner().to_string();
         let mut quoted = cause.split('`').skip(1).step_by(2);
         let unknown = quoted.next().filter(|_| cause.starts_with("unknown "));
-        let hint = unknown.map(|name| suggestion(name, quoted)).unwrap_or_default();
-        Self::new(format!("{path}.{}", error.path()).trim_matches('.'), cause + &hint)
+        let hint = unknown
+            .map(|name| suggestion(name, quoted))
+            .unwrap_or_default();
+        Self::new(
+            format!("{path}.{}", error.path()).trim_matches('.'),
+            cause + &hint,
+        )
     }
 }
 
@@ -60,18 +68,27 @@ impl FieldErrors {
 
     /// Adds the error of a check such as [`check_url`].
     pub fn check(&mut self, field: &str, result: Result<(), String>) {
-        self.0.extend(result.err().map(|message| FieldError::new(field, message)));
+        self.0
+            .extend(result.err().map(|message| FieldError::new(field, message)));
     }
 
     /// Checks a number.
     pub fn range(&mut self, field: &str, value: impl Into<u64>, range: RangeInclusive<u64>) {
         let (value, min, max) = (value.into(), range.start(), range.end());
-        self.require(range.contains(&value), field, format!("{value} is not between {min} and {max}"));
+        self.require(
+            range.contains(&value),
+            field,
+            format!("{value} is not between {min} and {max}"),
+        );
     }
 
     /// Checks the length of a collection.
     pub fn length(&mut self, field: &str, length: usize, range: RangeInclusive<usize>) {
-        let message = format!("must have {} to {} items, but has {length}", range.start(), range.end());
+        let message = format!(
+            "must have {} to {} items, but has {length}",
+            range.start(),
+            range.end()
+        );
         self.require(range.contains(&length), field, message);
     }
 
@@ -112,12 +129,18 @@ pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
 
 /// A "did you mean" suffix for a message; empty if no candidate is close.
 pub fn suggestion<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> String {
-    nearest(word, candidates).map(|name| format!("; did you mean `{name}`?")).unwrap_or_default()
+    nearest(word, candidates)
+        .map(|name| format!("; did you mean `{name}`?"))
+        .unwrap_or_default()
 }
 
 /// Formats a comma-separated list.
 pub fn join(items: impl IntoIterator<Item = impl Display>) -> String {
-    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
+    items
+        .into_iter()
+        .map(|item| item.to_string())
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 #[cfg(test)]

@@ -43,11 +43,20 @@ pub struct JobSpec {
 impl JobSpec {
     /// The first scheduled time after `at`. Fails if the expression is invalid or has no such time.
     pub fn next_after(&self, at: Timestamp) -> Result<Timestamp, String> {
-        let second = if self.schedule.split_whitespace().count() == 5 { "0 " } else { "" };
-        let invalid = || {
-            format!("{:?} is not a recurring cron expression, such as \"30 2 * * Mon-Fri\"", self.schedule)
+        let second = if self.schedule.split_whitespace().count() == 5 {
+            "0 "
+        } else {
+            ""
         };
-        let schedule: Schedule = format!("{second}{}", self.schedule).parse().map_err(|_| invalid())?;
+        let invalid = || {
+            format!(
+                "{:?} is not a recurring cron expression, such as \"30 2 * * Mon-Fri\"",
+                self.schedule
+            )
+        };
+        let schedule: Schedule = format!("{second}{}", self.schedule)
+            .parse()
+            .map_err(|_| invalid())?;
         let next = schedule.after(at.to_zoned(TimeZone::UTC)).next();
         next.map(|time| time.timestamp()).ok_or_else(invalid)
     }
@@ -60,11 +69,19 @@ mod tests {
     #[test]
     fn finds_the_next_run() {
         let next = |schedule: &str| {
-            let job = JobSpec { path: "/".to_owned(), schedule: schedule.to_owned() };
-            job.next_after("2026-01-02T03:04:05Z".parse().unwrap()).ok().map(|at| at.to_string())
+            let job = JobSpec {
+                path: "/".to_owned(),
+                schedule: schedule.to_owned(),
+            };
+            job.next_after("2026-01-02T03:04:05Z".parse().unwrap())
+                .ok()
+                .map(|at| at.to_string())
         };
         assert_eq!(next("30 2 * * Mon-Fri").unwrap(), "2026-01-05T02:30:00Z");
         assert_eq!(next("*/5 * * * * *").unwrap(), "2026-01-02T03:04:10Z");
-        assert_eq!([next(""), next("61 * * * *"), next("0 0 30 2 *")], [None, None, None]);
+        assert_eq!(
+            [next(""), next("61 * * * *"), next("0 0 30 2 *")],
+            [None, None, None]
+        );
     }
 }

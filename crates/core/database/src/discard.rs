@@ -52,19 +52,31 @@ impl DiscardReport {
     /// The records of `replaced` that `kept` lacks. If either list is truncated, the counts are upper bounds.
     pub fn new(replaced: &Activity, kept: &Activity) -> Self {
         let kept: BTreeSet<_> = kept.records.iter().collect();
-        let (common, lost): (Vec<_>, Vec<_>) = replaced.records.iter().partition(|it| kept.contains(it));
+        let (common, lost): (Vec<_>, Vec<_>) =
+            replaced.records.iter().partition(|it| kept.contains(it));
         let mut counts = replaced.counts.clone();
         for record in common {
-            counts.entry(record.kind).and_modify(|count| *count = count.saturating_sub(1));
+            counts
+                .entry(record.kind)
+                .and_modify(|count| *count = count.saturating_sub(1));
         }
-        let messages = lost.into_iter().filter(|record| record.kind != RecordKind::Request);
-        Self { counts, messages: messages.take(LISTED_MAX).cloned().collect() }
+        let messages = lost
+            .into_iter()
+            .filter(|record| record.kind != RecordKind::Request);
+        Self {
+            counts,
+            messages: messages.take(LISTED_MAX).cloned().collect(),
+        }
     }
 }
 
 impl fmt::Display for DiscardReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let count = |kind| self.counts.get(&kind).map_or_else(|| "unknown".to_owned(), u64::to_string);
+        let count = |kind| {
+            self.counts
+                .get(&kind)
+                .map_or_else(|| "unknown".to_owned(), u64::to_string)
+        };
         write!(
             f,
             "requests: {}, messages sent to other units: {}, messages received from them: {}",
@@ -84,12 +96,25 @@ mod tests {
     fn counts_only_records_that_the_kept_database_lacks() {
         let activity = |counts: &[(RecordKind, u64)], records: &[(RecordKind, &str)]| Activity {
             counts: counts.iter().copied().collect(),
-            records: records.iter().map(|&(kind, id)| ActivityRecord { kind, id: id.to_owned() }).collect(),
+            records: records
+                .iter()
+                .map(|&(kind, id)| ActivityRecord {
+                    kind,
+                    id: id.to_owned(),
+                })
+                .collect(),
         };
-        let replaced = activity(&[(Request, 9), (Sent, 2)], &[(Request, "a"), (Sent, "a"), (Sent, "b")]);
-        let report = DiscardReport::new(&replaced, &activity(&[], &[(Sent, "a"), (Request, "other")]));
+        let replaced = activity(
+            &[(Request, 9), (Sent, 2)],
+            &[(Request, "a"), (Sent, "a"), (Sent, "b")],
+        );
+        let report = DiscardReport::new(
+            &replaced,
+            &activity(&[], &[(Sent, "a"), (Request, "other")]),
+        );
         assert_eq!(report.messages, replaced.records[2..]);
-        let text = "requests: 9, messages sent to other units: 1, messages received from them: unknown";
+        let text =
+            "requests: 9, messages sent to other units: 1, messages received from them: unknown";
         assert_eq!(report.to_string(), text);
     }
 }

@@ -182,11 +182,23 @@ pub struct DatabaseChange {
 
 impl fmt::Display for DatabaseChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let upgrade = self.version.iter().map(|version| format!("upgrade to PostgreSQL {version}"));
-        let set = self.set.iter().map(|(name, value)| format!("set {name}={value}"));
-        let parts: Vec<_> =
-            upgrade.chain(set).chain(self.reset.iter().map(|name| format!("reset {name}"))).collect();
-        f.write_str(&if parts.is_empty() { "perform pending restarts".to_owned() } else { parts.join(", ") })
+        let upgrade = self
+            .version
+            .iter()
+            .map(|version| format!("upgrade to PostgreSQL {version}"));
+        let set = self
+            .set
+            .iter()
+            .map(|(name, value)| format!("set {name}={value}"));
+        let parts: Vec<_> = upgrade
+            .chain(set)
+            .chain(self.reset.iter().map(|name| format!("reset {name}")))
+            .collect();
+        f.write_str(&if parts.is_empty() {
+            "perform pending restarts".to_owned()
+        } else {
+            parts.join(", ")
+        })
     }
 }
 
@@ -220,7 +232,10 @@ impl FleetJob {
         if major_version(version).is_ok_and(|major| major_version(running) != Ok(major)) {
             return Self::Upgrade(version.to_owned());
         }
-        Self::Update(DatabaseChange { version: Some(version.to_owned()), ..DatabaseChange::default() })
+        Self::Update(DatabaseChange {
+            version: Some(version.to_owned()),
+            ..DatabaseChange::default()
+        })
     }
 
     /// A short name for operation names and messages.
@@ -241,17 +256,26 @@ impl FleetJob {
     pub fn for_unit(&self, unit: &UnitId) -> OperationSpec {
         let database = unit.clone();
         match self {
-            Self::Backup | Self::FullBackup => {
-                OperationSpec::new(&BackupDatabase { database, full: *self == Self::FullBackup })
-            }
+            Self::Backup | Self::FullBackup => OperationSpec::new(&BackupDatabase {
+                database,
+                full: *self == Self::FullBackup,
+            }),
             Self::Verify => OperationSpec::new(&VerifyBackup { database }),
-            Self::Update(change) => OperationSpec::new(&UpdateDatabase { database, change: change.clone() }),
-            Self::Upgrade(version) => {
-                OperationSpec::new(&UpgradeDatabase { database, version: version.clone(), into: None })
-            }
+            Self::Update(change) => OperationSpec::new(&UpdateDatabase {
+                database,
+                change: change.clone(),
+            }),
+            Self::Upgrade(version) => OperationSpec::new(&UpgradeDatabase {
+                database,
+                version: version.clone(),
+                into: None,
+            }),
             Self::RollBack => OperationSpec::new(&RollBackUpgrade { database }),
             Self::Finalize => OperationSpec::new(&FinalizeUpgrade { database }),
-            Self::Migrate(plan) => OperationSpec::new(&MigrateDatabase { database, plan: plan.clone() }),
+            Self::Migrate(plan) => OperationSpec::new(&MigrateDatabase {
+                database,
+                plan: plan.clone(),
+            }),
             Self::Rotate => OperationSpec::new(&RotateCredentials { database }),
         }
     }
@@ -269,10 +293,21 @@ pub struct FleetProgress {
 impl FleetProgress {
     /// One canary unit, then waves of `size`, which must not be 0.
     pub fn new(units: Vec<UnitId>, size: usize) -> Self {
-        let member = |unit| WaveMember { unit, operation: None, state: OperationState::Pending };
+        let member = |unit| WaveMember {
+            unit,
+            operation: None,
+            state: OperationState::Pending,
+        };
         let members: Vec<_> = units.into_iter().map(member).collect();
         let (canary, others) = members.split_at(members.len().min(1));
-        Self { waves: canary.chunks(1).chain(others.chunks(size)).map(<[_]>::to_vec).collect(), checked: 0 }
+        Self {
+            waves: canary
+                .chunks(1)
+                .chain(others.chunks(size))
+                .map(<[_]>::to_vec)
+                .collect(),
+            checked: 0,
+        }
     }
 }
 

@@ -46,7 +46,9 @@ impl DatabaseView {
 
     /// All copies with their data centers.
     pub fn copies(&self) -> impl Iterator<Item = (&DcId, &DatabaseCopy)> {
-        self.replicas.iter().flat_map(|(dc, report)| report.copies.iter().map(move |copy| (dc, copy)))
+        self.replicas
+            .iter()
+            .flat_map(|(dc, report)| report.copies.iter().map(move |copy| (dc, copy)))
     }
 }
 
@@ -86,7 +88,12 @@ impl BackupStatus {
 
     /// The last successful test restore.
     pub fn verified_at(&self) -> Option<Timestamp> {
-        self.series.as_ref()?.backups.iter().filter_map(|backup| backup.verified_at).max()
+        self.series
+            .as_ref()?
+            .backups
+            .iter()
+            .filter_map(|backup| backup.verified_at)
+            .max()
     }
 
     /// The latest restorable time.

@@ -44,11 +44,16 @@ pub struct SchemaDrift {
 impl SchemaDrift {
     /// Compares one unit's applied migrations with the desired ones.
     pub fn of(state: &SchemaState, desired: &[Migration]) -> Self {
-        let mut drift = Self { version: state.applied.keys().next_back().copied(), ..Self::default() };
+        let mut drift = Self {
+            version: state.applied.keys().next_back().copied(),
+            ..Self::default()
+        };
         for migration in desired {
             match state.applied.get(&migration.version) {
                 None => drift.pending.push(migration.version),
-                Some(applied) if *applied != checksum(migration) => drift.edited.push(migration.version),
+                Some(applied) if *applied != checksum(migration) => {
+                    drift.edited.push(migration.version)
+                }
                 Some(_) => {}
             }
         }
@@ -57,7 +62,11 @@ impl SchemaDrift {
 
     /// Whether the unit is known to have the desired schema.
     pub fn is_clean(&self) -> bool {
-        *self == Self { version: self.version, ..Self::default() }
+        *self
+            == Self {
+                version: self.version,
+                ..Self::default()
+            }
     }
 }
 
@@ -67,7 +76,9 @@ pub fn differences(expected: &SchemaObjects, actual: &SchemaObjects) -> Vec<Stri
     let describe = |name: &String| match (expected.get(name), actual.get(name)) {
         (Some(_), None) => Some(format!("{name} is missing")),
         (None, Some(_)) => Some(format!("{name} is unexpected")),
-        (expected, actual) => (expected != actual).then(|| format!("{name} has another definition")),
+        (expected, actual) => {
+            (expected != actual).then(|| format!("{name} has another definition"))
+        }
     };
     names.into_iter().filter_map(describe).collect()
 }
@@ -85,17 +96,28 @@ pub fn drift(
         }
     }
     let entry = |state: &Result<SchemaState, String>| match state {
-        Err(error) => SchemaDrift { error: Some(error.clone()), ..SchemaDrift::default() },
+        Err(error) => SchemaDrift {
+            error: Some(error.clone()),
+            ..SchemaDrift::default()
+        },
         Ok(state) => {
-            let peers = counts.iter().rev().filter(|(other, _)| other.applied == state.applied);
-            let reference = peers.max_by_key(|(_, count)| *count).map_or(state, |(other, _)| other);
+            let peers = counts
+                .iter()
+                .rev()
+                .filter(|(other, _)| other.applied == state.applied);
+            let reference = peers
+                .max_by_key(|(_, count)| *count)
+                .map_or(state, |(other, _)| other);
             SchemaDrift {
                 differences: differences(&reference.objects, &state.objects),
                 ..SchemaDrift::of(state, desired)
             }
         }
     };
-    units.iter().map(|(unit, state)| (unit.clone(), entry(state))).collect()
+    units
+        .iter()
+        .map(|(unit, state)| (unit.clone(), entry(state)))
+        .collect()
 }
 
 #[cfg(test)]
@@ -104,10 +126,19 @@ mod tests {
 
     #[test]
     fn reports_pending_edited_and_manual_changes() {
-        let desired = [1, 2].map(|version| Migration { version, sql: format!("SELECT {version}") });
+        let desired = [1, 2].map(|version| Migration {
+            version,
+            sql: format!("SELECT {version}"),
+        });
         let state = |versions: usize, objects: &[(&str, &str)]| SchemaState {
-            applied: desired[..versions].iter().map(|it| (it.version, checksum(it))).collect(),
-            objects: objects.iter().map(|(name, text)| ((*name).to_owned(), (*text).to_owned())).collect(),
+            applied: desired[..versions]
+                .iter()
+                .map(|it| (it.version, checksum(it)))
+                .collect(),
+            objects: objects
+                .iter()
+                .map(|(name, text)| ((*name).to_owned(), (*text).to_owned()))
+                .collect(),
         };
         let mut edited = state(2, &[]);
         edited.applied.insert(1, "00".to_owned());
@@ -120,15 +151,25 @@ mod tests {
             Ok(edited),
             Err("unreachable".to_owned()),
         ];
-        let units = (1..).map(|number| UnitId::new(format!("u{number}")).unwrap()).zip(states).collect();
+        let units = (1..)
+            .map(|number| UnitId::new(format!("u{number}")).unwrap())
+            .zip(states)
+            .collect();
         let report: Vec<_> = drift(&units, &desired).into_values().collect();
         assert_eq!(
             report.iter().map(SchemaDrift::is_clean).collect::<Vec<_>>(),
             [false, true, true, false, false, false]
         );
-        let manual = ["column a has another definition", "column b is unexpected", "index i is missing"];
+        let manual = [
+            "column a has another definition",
+            "column b is unexpected",
+            "index i is missing",
+        ];
         assert_eq!(report[0].differences, manual);
-        assert_eq!((&report[3].pending[..], report[3].differences.len()), (&[2][..], 0));
+        assert_eq!(
+            (&report[3].pending[..], report[3].differences.len()),
+            (&[2][..], 0)
+        );
         assert_eq!(report[4].edited, [1]);
     }
 }

@@ -123,11 +123,22 @@ impl Series {
     /// primary knows. Without it, and before a gap, WAL is certain to exist only up to the last backup.
     pub fn windows(&self, archived_until: Option<Timestamp>) -> Vec<RecoveryWindow> {
         let window = |run: &[Backup]| {
-            let (first, last) = (run.iter().find(|backup| !backup.has_checksum_errors)?, run.last()?);
-            let until = archived_until.filter(|_| last.later_gaps == 0).max(Some(last.started_at))?;
-            (first.finished_at <= until).then_some(RecoveryWindow { from: first.finished_at, until })
+            let (first, last) = (
+                run.iter().find(|backup| !backup.has_checksum_errors)?,
+                run.last()?,
+            );
+            let until = archived_until
+                .filter(|_| last.later_gaps == 0)
+                .max(Some(last.started_at))?;
+            (first.finished_at <= until).then_some(RecoveryWindow {
+                from: first.finished_at,
+                until,
+            })
         };
-        self.backups.chunk_by(|a, b| a.later_gaps == b.later_gaps).filter_map(window).collect()
+        self.backups
+            .chunk_by(|a, b| a.later_gaps == b.later_gaps)
+            .filter_map(window)
+            .collect()
     }
 
     /// The backup from which recovery reaches `target` soonest, assuming that the archive extends that far. One with
@@ -139,17 +150,27 @@ impl Series {
         if let Some(error) = &self.error {
             return Err(error.clone());
         }
-        let mut intact = self.backups.iter().rev().filter(|backup| !backup.has_checksum_errors);
+        let mut intact = self
+            .backups
+            .iter()
+            .rev()
+            .filter(|backup| !backup.has_checksum_errors);
         let backup = match target {
             RecoveryTarget::Latest => intact.next().filter(|backup| backup.later_gaps == 0),
-            RecoveryTarget::Backup(label) => self.backups.iter().find(|backup| backup.label == *label),
+            RecoveryTarget::Backup(label) => {
+                self.backups.iter().find(|backup| backup.label == *label)
+            }
             RecoveryTarget::Time(time) => {
                 let windows = self.windows(Some(Timestamp::MAX));
-                let is_covered = windows.iter().any(|window| (window.from..=window.until).contains(time));
+                let is_covered = windows
+                    .iter()
+                    .any(|window| (window.from..=window.until).contains(time));
                 intact.find(|backup| is_covered && backup.finished_at <= *time)
             }
         };
-        backup.ok_or_else(|| format!("no backup can be restored to {target}; see `dujiang db backups`"))
+        backup.ok_or_else(|| {
+            format!("no backup can be restored to {target}; see `dujiang db backups`")
+        })
     }
 
     /// The backup that the schedule calls for at `now`, if any.
@@ -161,7 +182,8 @@ impl Series {
         if !usable().any(|it| it.kind == BackupType::Full && is_recent(it, schedule.full_hours)) {
             return Some(BackupType::Full);
         }
-        (!usable().any(|it| is_recent(it, schedule.differential_hours))).then_some(BackupType::Differential)
+        (!usable().any(|it| is_recent(it, schedule.differential_hours)))
+            .then_some(BackupType::Differential)
     }
 }
 
@@ -186,36 +208,71 @@ mod tests {
             verified_at: None,
             later_gaps,
         };
-        Series { backups: backups.iter().map(backup).collect(), ..Series::default() }
+        Series {
+            backups: backups.iter().map(backup).collect(),
+            ..Series::default()
+        }
     }
 
     #[test]
     fn gap_splits_the_window() {
         let series = series(&[(0, 2), (10, 1), (20, 1), (30, 0), (40, 0)]);
-        let window = |from, until| RecoveryWindow { from: at(from), until: at(until) };
-        assert_eq!(series.windows(Some(at(50))), [window(11, 20), window(31, 50)]);
+        let window = |from, until| RecoveryWindow {
+            from: at(from),
+            until: at(until),
+        };
+        assert_eq!(
+            series.windows(Some(at(50))),
+            [window(11, 20), window(31, 50)]
+        );
         assert_eq!(series.windows(None), [window(11, 20), window(31, 40)]);
-        let base =
-            |hour| series.base_backup(&RecoveryTarget::Time(at(hour))).ok().map(|it| it.label.as_str());
-        let expected = [None, Some("10"), Some("10"), None, Some("30"), Some("30"), Some("40")];
+        let base = |hour| {
+            series
+                .base_backup(&RecoveryTarget::Time(at(hour)))
+                .ok()
+                .map(|it| it.label.as_str())
+        };
+        let expected = [
+            None,
+            Some("10"),
+            Some("10"),
+            None,
+            Some("30"),
+            Some("30"),
+            Some("40"),
+        ];
         assert_eq!([5, 11, 20, 25, 31, 40, 41].map(base), expected);
-        assert!(series.base_backup(&RecoveryTarget::Backup("0".to_owned())).is_ok());
+        assert!(
+            series
+                .base_backup(&RecoveryTarget::Backup("0".to_owned()))
+                .is_ok()
+        );
     }
 
     #[test]
     fn latest_is_unreachable_across_a_gap() {
-        assert!(series(&[(0, 1)]).base_backup(&RecoveryTarget::Latest).is_err());
+        assert!(
+            series(&[(0, 1)])
+                .base_backup(&RecoveryTarget::Latest)
+                .is_err()
+        );
         let gaps = [Lsn(10)..Lsn(20), Lsn(40)..Lsn(50)];
         let count = |(start, end)| later_gaps(&(Lsn(start)..Lsn(end)), &gaps);
         let expected = [Some(2), None, None, Some(1), Some(0)];
-        assert_eq!([(0, 10), (5, 11), (19, 25), (20, 30), (50, 60)].map(count), expected);
+        assert_eq!(
+            [(0, 10), (5, 11), (19, 25), (20, 30), (50, 60)].map(count),
+            expected
+        );
     }
 
     #[test]
     fn skips_damaged_backup() {
         let mut series = series(&[(0, 0), (10, 0)]);
         series.backups[1].has_checksum_errors = true;
-        assert_eq!(series.base_backup(&RecoveryTarget::Latest).unwrap().label, "0");
+        assert_eq!(
+            series.base_backup(&RecoveryTarget::Latest).unwrap().label,
+            "0"
+        );
         series.backups.remove(0);
         assert_eq!(series.windows(Some(at(20))), []);
     }

@@ -22,19 +22,41 @@ const INTERVALS: i64 = 2;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let month: Month = "2026-11".parse()?;
-    let prices = Meter::ALL.map(|meter| (meter, Decimal(Decimal::ONE.0 / 7))).into();
-    let list =
-        PriceListSpec { effective_from: jiff::Timestamp::UNIX_EPOCH, currency: "EUR".to_owned(), prices };
-    let tariff =
-        Tariff::new(&[("first".to_owned(), Arc::new(Resource::new("first", list, Empty {})))].into());
-    let (start, length) = (month.seconds().start, (month.seconds().end - month.seconds().start) / INTERVALS);
+    let prices = Meter::ALL
+        .map(|meter| (meter, Decimal(Decimal::ONE.0 / 7)))
+        .into();
+    let list = PriceListSpec {
+        effective_from: jiff::Timestamp::UNIX_EPOCH,
+        currency: "EUR".to_owned(),
+        prices,
+    };
+    let tariff = Tariff::new(
+        &[(
+            "first".to_owned(),
+            Arc::new(Resource::new("first", list, Empty {})),
+        )]
+        .into(),
+    );
+    let (start, length) = (
+        month.seconds().start,
+        (month.seconds().end - month.seconds().start) / INTERVALS,
+    );
     let mut stored = Vec::new();
-    for (machine, part) in (0..MACHINES).flat_map(|machine| (0..INTERVALS).map(move |part| (machine, part))) {
+    for (machine, part) in
+        (0..MACHINES).flat_map(|machine| (0..INTERVALS).map(move |part| (machine, part)))
+    {
         let payer = format!("t{}", machine % TENANTS);
         let scope = format!("{payer}-project-e{}", machine % 1009 % 20);
-        let quantities =
-            [(Meter::Cpu, 1 + part.unsigned_abs()), (Meter::Memory, 2048), (Meter::Storage, 40)].into();
-        let (resource, start) = (format!("machines/{scope}-m{machine}"), start + part * length);
+        let quantities = [
+            (Meter::Cpu, 1 + part.unsigned_abs()),
+            (Meter::Memory, 2048),
+            (Meter::Storage, 40),
+        ]
+        .into();
+        let (resource, start) = (
+            format!("machines/{scope}-m{machine}"),
+            start + part * length,
+        );
         stored.push(serde_json::to_vec(&Interval {
             payer,
             resource,
@@ -46,15 +68,21 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
 
     let started = Instant::now();
-    let intervals: Vec<Interval> =
-        stored.iter().map(|bytes| serde_json::from_slice(bytes)).collect::<Result<_, _>>()?;
+    let intervals: Vec<Interval> = stored
+        .iter()
+        .map(|bytes| serde_json::from_slice(bytes))
+        .collect::<Result<_, _>>()?;
     let report = tariff.report(&intervals, &month.seconds());
     let mut by_payer: BTreeMap<String, Vec<Interval>> = BTreeMap::new();
     for interval in intervals {
-        by_payer.entry(interval.payer.clone()).or_default().push(interval);
+        by_payer
+            .entry(interval.payer.clone())
+            .or_default()
+            .push(interval);
     }
-    let invoices =
-        by_payer.values().filter_map(|intervals| tariff.invoice(intervals, month, BTreeMap::new()));
+    let invoices = by_payer
+        .values()
+        .filter_map(|intervals| tariff.invoice(intervals, month, BTreeMap::new()));
     let invoiced: Money = invoices.map(|invoice| invoice.total).sum();
     println!(
         "{}",

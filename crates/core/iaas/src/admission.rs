@@ -6,15 +6,17 @@
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::validation::join;
-use dujiang_api::{Code, ConditionStatus, Document, FieldError, Kind, Object, Problem, Resource, tenancy};
+use dujiang_api::{
+    Code, ConditionStatus, Document, FieldError, Kind, Object, Problem, Resource, tenancy,
+};
 use jiff::{SignedDuration, Timestamp};
 
 use crate::allocation::{Allocation, Quota};
 use crate::inventory::{Inventory, within};
 use crate::kinds::{
-    EnvironmentSpec, ExternalSystemSpec, FINALIZER, FlowRuleSpec, ImageSpec, MachineSpec, NetworkSpec,
-    PoolSpec, PriceListSpec, ProjectSpec, ProvisionState, ProvisionStatus, SnapshotSpec, TenantSpec,
-    VolumeSpec, network_of, set_ready,
+    EnvironmentSpec, ExternalSystemSpec, FINALIZER, FlowRuleSpec, ImageSpec, MachineSpec,
+    NetworkSpec, PoolSpec, PriceListSpec, ProjectSpec, ProvisionState, ProvisionStatus,
+    SnapshotSpec, TenantSpec, VolumeSpec, network_of, set_ready,
 };
 use crate::placement::{self, Needs};
 use crate::{applications, flow};
@@ -64,29 +66,45 @@ pub fn admit(
     now: Timestamp,
     new_uid: &mut (dyn FnMut() -> String + Send),
 ) -> Result<Admitted, Problem> {
-    let mut plan = Plan { inventory: inventory.clone(), created: Vec::new(), now, new_uid };
+    let mut plan = Plan {
+        inventory: inventory.clone(),
+        created: Vec::new(),
+        now,
+        new_uid,
+    };
     let document = plan.add(new.clone(), old)?;
     // A unit counts toward the quota of every tenant that shares its application.
     let scopes: Vec<&str> = match &*new.kind {
         UnitSpec::KIND => {
-            let application =
-                new.spec["application"].as_str().and_then(|name| inventory.applications.get(name));
+            let application = new.spec["application"]
+                .as_str()
+                .and_then(|name| inventory.applications.get(name));
             let own = application
                 .and_then(|it| it.spec.environment.as_deref())
                 .into_iter()
                 .flat_map(tenancy::scopes);
-            inventory.tenants.keys().map(String::as_str).chain(own).collect()
+            inventory
+                .tenants
+                .keys()
+                .map(String::as_str)
+                .chain(own)
+                .collect()
         }
-        ApplicationSpec::KIND => {
-            new.spec["environment"].as_str().into_iter().flat_map(tenancy::scopes).collect()
-        }
+        ApplicationSpec::KIND => new.spec["environment"]
+            .as_str()
+            .into_iter()
+            .flat_map(tenancy::scopes)
+            .collect(),
         _ => tenancy::scopes(new.name()).collect(),
     };
     for scope in scopes {
-        if let Some(violation) =
-            plan.inventory.quota(scope).violation(inventory.used(scope), plan.inventory.used(scope))
+        if let Some(violation) = plan
+            .inventory
+            .quota(scope)
+            .violation(inventory.used(scope), plan.inventory.used(scope))
         {
-            let remedy = "delete resources, which count until they are purged, or ask for a higher quota";
+            let remedy =
+                "delete resources, which count until they are purged, or ask for a higher quota";
             return Err(Problem::new(
                 Code::QuotaExceeded,
                 format!("{scope} is over quota for {violation}; {remedy}"),
@@ -94,7 +112,11 @@ pub fn admit(
         }
     }
     let needs_approval = needs_approval(&plan.inventory, &document, old);
-    Ok(Admitted { document, created: plan.created, needs_approval })
+    Ok(Admitted {
+        document,
+        created: plan.created,
+        needs_approval,
+    })
 }
 
 /// Admits a deletion. Returns whether it needs approval, or `None` if the platform's general rule applies.
@@ -103,16 +125,24 @@ pub fn admit_deletion(
     old: &Document,
     now: Timestamp,
 ) -> Result<Option<bool>, Problem> {
-    let (name, approval) = (old.name(), inventory.zone_of(old.name()).is_none_or(|zone| zone.spec.approval));
+    let (name, approval) = (
+        old.name(),
+        inventory
+            .zone_of(old.name())
+            .is_none_or(|zone| zone.spec.approval),
+    );
     let dependents: Vec<&str> = match &*old.kind {
         NetworkSpec::KIND => {
             let live = within(&inventory.machines, tenancy::tenant(name))
                 .filter(|it| inventory.is_live(&it.metadata));
-            live.filter(|machine| network_of(machine) == name).map(Resource::name).collect()
+            live.filter(|machine| network_of(machine) == name)
+                .map(Resource::name)
+                .collect()
         }
-        EnvironmentSpec::KIND if inventory.applications_in(name).next().is_some() => {
-            inventory.applications_in(name).map(Resource::name).collect()
-        }
+        EnvironmentSpec::KIND if inventory.applications_in(name).next().is_some() => inventory
+            .applications_in(name)
+            .map(Resource::name)
+            .collect(),
         EnvironmentSpec::KIND if approval => inventory
             .contents(name)
             .into_iter()
@@ -120,8 +150,11 @@ pub fn admit_deletion(
             .map(|it| it.name.as_str())
             .collect(),
         PoolSpec::KIND => {
-            let networks =
-                inventory.networks.values().filter(|it| it.status.pool == name).map(|it| it.name());
+            let networks = inventory
+                .networks
+                .values()
+                .filter(|it| it.status.pool == name)
+                .map(|it| it.name());
             networks
                 .chain(
                     inventory
@@ -132,7 +165,10 @@ pub fn admit_deletion(
                 .collect()
         }
         PriceListSpec::KIND
-            if inventory.price_lists.get(name).is_some_and(|it| it.spec.effective_from <= now) =>
+            if inventory
+                .price_lists
+                .get(name)
+                .is_some_and(|it| it.spec.effective_from <= now) =>
         {
             return Err(rejected(format!(
                 "{name} has taken effect; add a later price list to change prices"
@@ -165,41 +201,78 @@ pub fn undelete(
     name: &str,
     now: Timestamp,
 ) -> Result<Document, Problem> {
-    let is_live =
-        |plural, name| inventory.workload(plural, name).is_some_and(|(it, _)| it.deleted_at.is_none());
+    let is_live = |plural, name| {
+        inventory
+            .workload(plural, name)
+            .is_some_and(|(it, _)| it.deleted_at.is_none())
+    };
     let found = match plural {
         EnvironmentSpec::PLURAL => inventory.environments.get(name).map(|it| {
-            let spec = EnvironmentSpec { expires_at: None, ..it.spec.clone() };
-            (Resource { spec, ..(**it).clone() }.to_document(), None)
+            let spec = EnvironmentSpec {
+                expires_at: None,
+                ..it.spec.clone()
+            };
+            (
+                Resource {
+                    spec,
+                    ..(**it).clone()
+                }
+                .to_document(),
+                None,
+            )
         }),
         VolumeSpec::PLURAL => inventory.volumes.get(name).map(|it| {
-            let spec = VolumeSpec { attachment: None, ..it.spec };
-            (Resource { spec, ..(**it).clone() }.to_document(), None)
+            let spec = VolumeSpec {
+                attachment: None,
+                ..it.spec
+            };
+            (
+                Resource {
+                    spec,
+                    ..(**it).clone()
+                }
+                .to_document(),
+                None,
+            )
         }),
         MachineSpec::PLURAL => inventory.machines.get(name).map(|it| {
-            let has_network =
-                inventory.networks.get(&network_of(it)).is_some_and(|it| it.metadata.deleted_at.is_none());
+            let has_network = inventory
+                .networks
+                .get(&network_of(it))
+                .is_some_and(|it| it.metadata.deleted_at.is_none());
             (it.to_document(), (!has_network).then(|| network_of(it)))
         }),
         SnapshotSpec::PLURAL => inventory.snapshots.get(name).map(|it| {
             let (plural, source) = it.spec.source();
-            (it.to_document(), (!is_live(plural, source)).then(|| source.to_owned()))
+            (
+                it.to_document(),
+                (!is_live(plural, source)).then(|| source.to_owned()),
+            )
         }),
-        NetworkSpec::PLURAL => inventory.networks.get(name).map(|it| (it.to_document(), None)),
-        _ => return Err(invalid("params.kind", format!("{plural} have no retention period"))),
+        NetworkSpec::PLURAL => inventory
+            .networks
+            .get(name)
+            .map(|it| (it.to_document(), None)),
+        _ => {
+            return Err(invalid(
+                "params.kind",
+                format!("{plural} have no retention period"),
+            ));
+        }
     };
-    let (mut document, dependency) =
-        found.ok_or_else(|| Problem::new(Code::NotFound, format!("{plural}/{name} does not exist")))?;
-    let environment =
-        inventory.environment_of(name).filter(|it| it.name() != name && it.metadata.deleted_at.is_some());
+    let (mut document, dependency) = found
+        .ok_or_else(|| Problem::new(Code::NotFound, format!("{plural}/{name} does not exist")))?;
+    let environment = inventory
+        .environment_of(name)
+        .filter(|it| it.name() != name && it.metadata.deleted_at.is_some());
     if let Some(deleted) = environment.map(|it| it.name().to_owned()).or(dependency) {
         return Err(rejected(format!("{deleted} is deleted; undelete it first")));
     }
     match inventory.purge_at(&document.metadata) {
         None => Err(rejected(format!("{name} is not deleted"))),
-        Some(at) if at <= now + UNDELETE_MARGIN => {
-            Err(rejected(format!("the retention period of {name} has ended")))
-        }
+        Some(at) if at <= now + UNDELETE_MARGIN => Err(rejected(format!(
+            "the retention period of {name} has ended"
+        ))),
         Some(_) => {
             (document.metadata.deleted_at, document.metadata.generation) =
                 (None, document.metadata.generation + 1);
@@ -209,7 +282,11 @@ pub fn undelete(
 }
 
 fn needs_approval(inventory: &Inventory, new: &Document, old: Option<&Document>) -> bool {
-    let zone_requires = |name: &str| inventory.zone_of(name).is_none_or(|zone| zone.spec.approval);
+    let zone_requires = |name: &str| {
+        inventory
+            .zone_of(name)
+            .is_none_or(|zone| zone.spec.approval)
+    };
     let without_power = |document: &Document| {
         let mut spec = document.spec.clone();
         spec.as_object_mut().map(|fields| fields.remove("power"));
@@ -221,8 +298,8 @@ fn needs_approval(inventory: &Inventory, new: &Document, old: Option<&Document>)
     match (&*new.kind, inventory.flow_rules.get(new.name())) {
         (FlowRuleSpec::KIND, Some(rule)) => {
             let FlowRuleSpec { from, to, .. } = &rule.spec;
-            let crosses =
-                rule.status.from_zone != rule.status.to_zone || tenancy::tenant(from) != tenancy::tenant(to);
+            let crosses = rule.status.from_zone != rule.status.to_zone
+                || tenancy::tenant(from) != tenancy::tenant(to);
             crosses || zone_requires(to)
         }
         (MachineSpec::KIND | VolumeSpec::KIND | NetworkSpec::KIND | EnvironmentSpec::KIND, _) => {
@@ -270,16 +347,24 @@ impl<'a> Plan<'a> {
         old: Option<&Document>,
         rule: Rule<'a, K>,
     ) -> Result<Document, Problem> {
-        let corrupt = |error| Problem::new(Code::Internal, format!("{} is corrupt: {error}", new.name()));
-        let (mut typed, old) =
-            (new.typed().map_err(corrupt)?, old.map(Document::typed).transpose().map_err(corrupt)?);
+        let corrupt = |error| {
+            Problem::new(
+                Code::Internal,
+                format!("{} is corrupt: {error}", new.name()),
+            )
+        };
+        let (mut typed, old) = (
+            new.typed().map_err(corrupt)?,
+            old.map(Document::typed).transpose().map_err(corrupt)?,
+        );
         rule(self, &mut typed, old.as_ref())?;
         Ok(typed.to_document())
     }
 
     /// Adds a resource that the caller did not name.
     fn create<K: Kind>(&mut self, name: String, spec: K) -> Result<(), Problem> {
-        dujiang_api::ids::check_name(&name).map_err(|error| invalid("metadata.name", error.to_string()))?;
+        dujiang_api::ids::check_name(&name)
+            .map_err(|error| invalid("metadata.name", error.to_string()))?;
         let status = spec.initial_status(self.now);
         let mut resource = Resource::new(name, spec, status);
         (resource.metadata.uid, resource.metadata.created_at) = ((self.new_uid)(), Some(self.now));
@@ -291,7 +376,8 @@ impl<'a> Plan<'a> {
     /// Sets the finalizer and the labels that clients cannot choose, and rejects writes to deleted resources.
     fn set_metadata(&self, new: &mut Document, old: Option<&Document>) -> Result<(), Problem> {
         let name = new.name().to_owned();
-        let is_scope = [TenantSpec::KIND, ProjectSpec::KIND, EnvironmentSpec::KIND].contains(&&*new.kind);
+        let is_scope =
+            [TenantSpec::KIND, ProjectSpec::KIND, EnvironmentSpec::KIND].contains(&&*new.kind);
         let is_content = [FlowRuleSpec::KIND, ExternalSystemSpec::KIND].contains(&&*new.kind)
             || FINALIZED_KINDS[..4].contains(&&*new.kind);
         if FINALIZED_KINDS.contains(&&*new.kind) {
@@ -304,7 +390,9 @@ impl<'a> Plan<'a> {
         }
         if !self.inventory.is_live(&new.metadata) {
             let remedy = "restore it with `dujiang undelete`, or wait until it is purged";
-            return Err(rejected(format!("{name} or its environment is deleted; {remedy}")));
+            return Err(rejected(format!(
+                "{name} or its environment is deleted; {remedy}"
+            )));
         }
         let tenant = tenancy::tenant(&name);
         let counts = [
@@ -333,7 +421,10 @@ impl<'a> Plan<'a> {
             ("zone", zone),
         ] {
             match value {
-                Some(value) => new.metadata.labels.insert(label.to_owned(), value.to_owned()),
+                Some(value) => new
+                    .metadata
+                    .labels
+                    .insert(label.to_owned(), value.to_owned()),
                 None => new.metadata.labels.remove(label),
             };
         }
@@ -349,9 +440,13 @@ impl<'a> Plan<'a> {
 
     /// The status of a machine or volume that another resource refers to.
     fn live(&self, field: &str, plural: &str, name: &str) -> Result<ProvisionStatus, Problem> {
-        let found =
-            self.inventory.workload(plural, name).filter(|(metadata, _)| self.inventory.is_live(metadata));
-        found.map(|(_, status)| status.clone()).ok_or_else(|| invalid(field, format!("{name} is deleted")))
+        let found = self
+            .inventory
+            .workload(plural, name)
+            .filter(|(metadata, _)| self.inventory.is_live(metadata));
+        found
+            .map(|(_, status)| status.clone())
+            .ok_or_else(|| invalid(field, format!("{name} is deleted")))
     }
 
     /// Reserves the growth from the current request to `requested` in the resource's pool.
@@ -371,13 +466,22 @@ impl<'a> Plan<'a> {
             placement::require_pool(
                 &self.inventory,
                 &status.pool,
-                &Needs { allocation, machine, data_center: None },
+                &Needs {
+                    allocation,
+                    machine,
+                    data_center: None,
+                },
             )?;
         }
         if status.state == ProvisionState::Failed {
             status.state = ProvisionState::Pending;
         }
-        set_ready(&mut status.conditions, ConditionStatus::False, "waiting for the engine", self.now);
+        set_ready(
+            &mut status.conditions,
+            ConditionStatus::False,
+            "waiting for the engine",
+            self.now,
+        );
         Ok(())
     }
 
@@ -387,40 +491,88 @@ impl<'a> Plan<'a> {
         old: Option<&Object<MachineSpec>>,
     ) -> Result<(), Problem> {
         let (zone, spec) = (self.zone(new.name()), new.spec.clone());
-        let catalog = self.inventory.zones.get(&zone).map(|zone| zone.spec.clone());
-        let (flavors, images) = catalog.map(|catalog| (catalog.flavors, catalog.images)).unwrap_or_default();
+        let catalog = self
+            .inventory
+            .zones
+            .get(&zone)
+            .map(|zone| zone.spec.clone());
+        let (flavors, images) = catalog
+            .map(|catalog| (catalog.flavors, catalog.images))
+            .unwrap_or_default();
         let is_offered =
             flavors.contains(&spec.flavor) || old.is_some_and(|old| old.spec.flavor == spec.flavor);
-        let flavor = self.inventory.flavors.get(&spec.flavor).filter(|_| is_offered);
+        let flavor = self
+            .inventory
+            .flavors
+            .get(&spec.flavor)
+            .filter(|_| is_offered);
         let not_offered = |field, name: &str, offered| {
-            invalid(field, format!("{zone} does not offer {name}; choose from [{}]", join(offered)))
+            invalid(
+                field,
+                format!(
+                    "{zone} does not offer {name}; choose from [{}]",
+                    join(offered)
+                ),
+            )
         };
-        let requested =
-            flavor.ok_or_else(|| not_offered("spec.flavor", &spec.flavor, &flavors))?.spec.allocation();
+        let requested = flavor
+            .ok_or_else(|| not_offered("spec.flavor", &spec.flavor, &flavors))?
+            .spec
+            .allocation();
         if requested.storage_gib < new.status.requested.storage_gib {
-            let message = format!("the disk cannot shrink from {} GiB", new.status.requested.storage_gib);
+            let message = format!(
+                "the disk cannot shrink from {} GiB",
+                new.status.requested.storage_gib
+            );
             return Err(invalid("spec.flavor", message));
         }
         if old.is_some() {
             return self.reserve(&mut new.status, requested, None);
         }
         if let Some(name) = &spec.image {
-            let image = self.inventory.images.get(name).filter(|_| images.contains(name));
-            if image.ok_or_else(|| not_offered("spec.image", name, &images))?.spec.kind != spec.kind {
-                return Err(invalid("spec.type", format!("does not match the type of image {name}")));
+            let image = self
+                .inventory
+                .images
+                .get(name)
+                .filter(|_| images.contains(name));
+            if image
+                .ok_or_else(|| not_offered("spec.image", name, &images))?
+                .spec
+                .kind
+                != spec.kind
+            {
+                return Err(invalid(
+                    "spec.type",
+                    format!("does not match the type of image {name}"),
+                ));
             }
         }
         let name = network_of(new);
         if spec.network.is_none() && !self.inventory.networks.contains_key(&name) {
-            let needs = Needs { allocation: requested, machine: Some(&spec), data_center: None };
-            let data_center =
-                Some(placement::choose_pool(&self.inventory, &zone, &needs)?.spec.data_center.clone());
+            let needs = Needs {
+                allocation: requested,
+                machine: Some(&spec),
+                data_center: None,
+            };
+            let data_center = Some(
+                placement::choose_pool(&self.inventory, &zone, &needs)?
+                    .spec
+                    .data_center
+                    .clone(),
+            );
             self.create(name.clone(), NetworkSpec { data_center })?;
         }
-        let network =
-            self.inventory.networks.get(&name).filter(|network| self.inventory.is_live(&network.metadata));
-        let network = network
-            .ok_or_else(|| invalid("spec.network", format!("network {name} does not exist or is deleted")))?;
+        let network = self
+            .inventory
+            .networks
+            .get(&name)
+            .filter(|network| self.inventory.is_live(&network.metadata));
+        let network = network.ok_or_else(|| {
+            invalid(
+                "spec.network",
+                format!("network {name} does not exist or is deleted"),
+            )
+        })?;
         new.status.pool.clone_from(&network.status.pool);
         new.status.address = Some(placement::free_address(&self.inventory, network)?);
         self.reserve(&mut new.status, requested, Some(&spec))?;
@@ -433,29 +585,41 @@ impl<'a> Plan<'a> {
         new: &mut Object<VolumeSpec>,
         old: Option<&Object<VolumeSpec>>,
     ) -> Result<(), Problem> {
-        let (field, allocation) = ("spec.attachment.machine", Allocation::storage(new.spec.size_gib));
-        let machine =
-            new.spec.machine().map(|name| self.live(field, MachineSpec::PLURAL, name)).transpose()?;
+        let (field, allocation) = (
+            "spec.attachment.machine",
+            Allocation::storage(new.spec.size_gib),
+        );
+        let machine = new
+            .spec
+            .machine()
+            .map(|name| self.live(field, MachineSpec::PLURAL, name))
+            .transpose()?;
         match (machine, old) {
             (Some(machine), None) => new.status.pool = machine.pool,
             (Some(machine), Some(_)) if machine.pool != new.status.pool => {
                 return Err(invalid(
                     field,
-                    format!("the volume is in pool {}, and the machine in {}", new.status.pool, machine.pool),
+                    format!(
+                        "the volume is in pool {}, and the machine in {}",
+                        new.status.pool, machine.pool
+                    ),
                 ));
             }
             (None, None) => {
                 // Beside the environment's machines, if it has any.
                 let environment = tenancy::environment(new.name()).unwrap_or_default();
-                new.status.pool = if let Some(network) = within(&self.inventory.networks, environment).next()
-                {
-                    network.status.pool.clone()
-                } else {
-                    let needs = Needs { allocation, ..Needs::default() };
-                    placement::choose_pool(&self.inventory, &self.zone(environment), &needs)?
-                        .name()
-                        .to_owned()
-                };
+                new.status.pool =
+                    if let Some(network) = within(&self.inventory.networks, environment).next() {
+                        network.status.pool.clone()
+                    } else {
+                        let needs = Needs {
+                            allocation,
+                            ..Needs::default()
+                        };
+                        placement::choose_pool(&self.inventory, &self.zone(environment), &needs)?
+                            .name()
+                            .to_owned()
+                    };
             }
             (_, Some(_)) => {}
         }
@@ -464,8 +628,13 @@ impl<'a> Plan<'a> {
                 .inventory
                 .attached_volumes(&attachment.machine)
                 .filter(|other| other.name() != new.name());
-            if let Some(other) = others.find(|other| other.spec.attachment.as_ref() == Some(attachment)) {
-                return Err(invalid("spec.attachment.path", format!("{} is mounted there", other.name())));
+            if let Some(other) =
+                others.find(|other| other.spec.attachment.as_ref() == Some(attachment))
+            {
+                return Err(invalid(
+                    "spec.attachment.path",
+                    format!("{} is mounted there", other.name()),
+                ));
             }
         }
         self.reserve(&mut new.status, allocation, None)
@@ -479,10 +648,16 @@ impl<'a> Plan<'a> {
         let (plural, name) = new.spec.source();
         let source = self.live("spec", plural, name)?;
         if source.provisioned.is_none() {
-            return Err(rejected(format!("{name} has not been created yet; wait until it is ready")));
+            return Err(rejected(format!(
+                "{name} has not been created yet; wait until it is ready"
+            )));
         }
         new.status.pool = source.pool;
-        self.reserve(&mut new.status, Allocation::storage(source.requested.storage_gib), None)
+        self.reserve(
+            &mut new.status,
+            Allocation::storage(source.requested.storage_gib),
+            None,
+        )
     }
 
     fn network(
@@ -497,7 +672,10 @@ impl<'a> Plan<'a> {
                 format!("{environment} has {NETWORKS_MAX} networks; delete one"),
             ));
         }
-        let needs = Needs { data_center: new.spec.data_center.as_ref(), ..Needs::default() };
+        let needs = Needs {
+            data_center: new.spec.data_center.as_ref(),
+            ..Needs::default()
+        };
         let pool = placement::choose_pool(&self.inventory, &self.zone(environment), &needs)?;
         new.status.address = Some(placement::free_subnet(&self.inventory, pool)?.to_string());
         pool.name().clone_into(&mut new.status.pool);
@@ -510,14 +688,24 @@ impl<'a> Plan<'a> {
         _: Option<&Object<FlowRuleSpec>>,
     ) -> Result<(), Problem> {
         let environment = |field, name: &str| {
-            let environment = flow::resolve(&self.inventory, name).and(self.inventory.environment_of(name));
+            let environment =
+                flow::resolve(&self.inventory, name).and(self.inventory.environment_of(name));
             environment.ok_or_else(|| {
-                invalid(field, format!("{name} is not an environment, machine or external system"))
+                invalid(
+                    field,
+                    format!("{name} is not an environment, machine or external system"),
+                )
             })
         };
-        let (from, to) = (environment("spec.from", &new.spec.from)?, environment("spec.to", &new.spec.to)?);
+        let (from, to) = (
+            environment("spec.from", &new.spec.from)?,
+            environment("spec.to", &new.spec.to)?,
+        );
         if from.name() == to.name() {
-            return Err(invalid("spec.from", "traffic within an environment needs no rule".to_owned()));
+            return Err(invalid(
+                "spec.from",
+                "traffic within an environment needs no rule".to_owned(),
+            ));
         }
         new.status.from_uid.clone_from(&from.metadata.uid);
         (new.status.from_zone, new.status.to_zone) = (from.spec.zone.clone(), to.spec.zone.clone());
@@ -535,7 +723,10 @@ impl<'a> Plan<'a> {
             .values()
             .find(|pool| pool.spec.address_range.net().contains(&new.spec.address))
         {
-            Some(pool) => Err(invalid("spec.address", format!("belongs to pool {}", pool.name()))),
+            Some(pool) => Err(invalid(
+                "spec.address",
+                format!("belongs to pool {}", pool.name()),
+            )),
             None => Ok(()),
         }
     }
@@ -548,20 +739,41 @@ impl<'a> Plan<'a> {
         if new.spec.expires_at.is_some_and(|expiry| expiry <= self.now) {
             return Err(invalid("spec.expires_at", "is in the past".to_owned()));
         }
-        let Some(name) = new.spec.template.as_ref().filter(|_| old.is_none()) else { return Ok(()) };
-        let unknown =
-            || invalid("spec.template", format!("{name} does not exist; see `dujiang get templates`"));
-        let template = self.inventory.templates.get(name).ok_or_else(unknown)?.spec.clone();
+        let Some(name) = new.spec.template.as_ref().filter(|_| old.is_none()) else {
+            return Ok(());
+        };
+        let unknown = || {
+            invalid(
+                "spec.template",
+                format!("{name} does not exist; see `dujiang get templates`"),
+            )
+        };
+        let template = self
+            .inventory
+            .templates
+            .get(name)
+            .ok_or_else(unknown)?
+            .spec
+            .clone();
         if new.spec.quota == Quota::default() {
             new.spec.quota = template.quota;
         }
         self.inventory.insert(&new.to_document());
         for (suffix, machine) in template.machines {
             let (flavor, user_data) = (machine.flavor, machine.user_data);
-            let kind =
-                self.inventory.images.get(&machine.image).map(|image| image.spec.kind).unwrap_or_default();
-            let spec =
-                MachineSpec { flavor, image: Some(machine.image), kind, user_data, ..MachineSpec::default() };
+            let kind = self
+                .inventory
+                .images
+                .get(&machine.image)
+                .map(|image| image.spec.kind)
+                .unwrap_or_default();
+            let spec = MachineSpec {
+                flavor,
+                image: Some(machine.image),
+                kind,
+                user_data,
+                ..MachineSpec::default()
+            };
             self.create(format!("{}-{suffix}", new.name()), spec)?;
         }
         Ok(())
@@ -573,9 +785,15 @@ impl<'a> Plan<'a> {
         _: Option<&Object<TenantSpec>>,
     ) -> Result<(), Problem> {
         for (application, percent) in &new.spec.shares {
-            let others = self.inventory.tenants.values().filter(|other| other.name() != new.name());
-            let taken: u64 =
-                others.filter_map(|other| other.spec.shares.get(application)).map(|it| u64::from(*it)).sum();
+            let others = self
+                .inventory
+                .tenants
+                .values()
+                .filter(|other| other.name() != new.name());
+            let taken: u64 = others
+                .filter_map(|other| other.spec.shares.get(application))
+                .map(|it| u64::from(*it))
+                .sum();
             if taken + u64::from(*percent) > 100 {
                 return Err(invalid(
                     &format!("spec.shares.{application}"),

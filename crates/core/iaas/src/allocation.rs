@@ -25,7 +25,10 @@ pub struct Allocation {
 impl Allocation {
     /// Only storage.
     pub fn storage(storage_gib: u64) -> Self {
-        Self { storage_gib, ..Self::default() }
+        Self {
+            storage_gib,
+            ..Self::default()
+        }
     }
 }
 
@@ -73,7 +76,12 @@ pub struct Quota {
 impl Quota {
     /// The limits that correspond to a pool's capacity.
     pub fn of_capacity(capacity: Allocation) -> Self {
-        let Allocation { cpu, memory_mib, storage_gib, .. } = capacity;
+        let Allocation {
+            cpu,
+            memory_mib,
+            storage_gib,
+            ..
+        } = capacity;
         Self {
             cpu: Some(cpu),
             memory_mib: Some(memory_mib),
@@ -86,15 +94,33 @@ impl Quota {
     pub fn violation(&self, before: Allocation, after: Allocation) -> Option<String> {
         [
             ("cpu", self.cpu, before.cpu, after.cpu),
-            ("memory_mib", self.memory_mib, before.memory_mib, after.memory_mib),
-            ("storage_gib", self.storage_gib, before.storage_gib, after.storage_gib),
+            (
+                "memory_mib",
+                self.memory_mib,
+                before.memory_mib,
+                after.memory_mib,
+            ),
+            (
+                "storage_gib",
+                self.storage_gib,
+                before.storage_gib,
+                after.storage_gib,
+            ),
             ("machines", self.machines, before.machines, after.machines),
-            ("databases", self.databases, before.databases, after.databases),
+            (
+                "databases",
+                self.databases,
+                before.databases,
+                after.databases,
+            ),
         ]
         .into_iter()
         .find_map(|(name, limit, before, after)| {
             let limit = limit.filter(|limit| after > before && after > *limit)?;
-            Some(format!("{name}: {before} used, {} more requested, limit {limit}", after - before))
+            Some(format!(
+                "{name}: {before} used, {} more requested, limit {limit}",
+                after - before
+            ))
         })
     }
 }

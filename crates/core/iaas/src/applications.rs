@@ -11,26 +11,49 @@ use crate::kinds::EnvironmentSpec;
 pub const DEV_TEST: &str = "dev-test";
 
 fn require(is_valid: bool, field: &str, message: &str) -> Result<(), Problem> {
-    if is_valid { Ok(()) } else { Err(vec![FieldError::new(field, message)].into()) }
+    if is_valid {
+        Ok(())
+    } else {
+        Err(vec![FieldError::new(field, message)].into())
+    }
 }
 
 /// Checks an application against its environment and labels it, or an environment against its applications.
 pub(crate) fn admit(inventory: &Inventory, new: &mut Document) -> Result<(), Problem> {
     if new.kind == EnvironmentSpec::KIND {
-        let is_valid =
-            new.spec["expires_at"].is_null() || inventory.applications_in(new.name()).next().is_none();
-        return require(is_valid, "spec.expires_at", "an environment with applications cannot expire");
+        let is_valid = new.spec["expires_at"].is_null()
+            || inventory.applications_in(new.name()).next().is_none();
+        return require(
+            is_valid,
+            "spec.expires_at",
+            "an environment with applications cannot expire",
+        );
     }
-    let Some(name) = new.spec["environment"].as_str().filter(|_| new.kind == ApplicationSpec::KIND) else {
+    let Some(name) = new.spec["environment"]
+        .as_str()
+        .filter(|_| new.kind == ApplicationSpec::KIND)
+    else {
         return Ok(());
     };
-    let environment = inventory.environments.get(name).filter(|it| it.metadata.deleted_at.is_none());
-    require(environment.is_some(), "spec.environment", "does not exist; see `dujiang get environments`")?;
+    let environment = inventory
+        .environments
+        .get(name)
+        .filter(|it| it.metadata.deleted_at.is_none());
+    require(
+        environment.is_some(),
+        "spec.environment",
+        "does not exist; see `dujiang get environments`",
+    )?;
     let expires = environment.is_some_and(|it| it.spec.expires_at.is_some());
-    require(!expires, "spec.environment", "expires; applications need a permanent environment")?;
+    require(
+        !expires,
+        "spec.environment",
+        "expires; applications need a permanent environment",
+    )?;
     let is_dev_test = environment.is_some_and(|environment| environment.spec.zone == DEV_TEST);
-    let is_shared =
-        new.typed::<ApplicationSpec>().is_ok_and(|application| application.spec.shares_default_host());
+    let is_shared = new
+        .typed::<ApplicationSpec>()
+        .is_ok_and(|application| application.spec.shares_default_host());
     require(
         !(is_dev_test && is_shared),
         "spec.hostnames",
@@ -43,17 +66,29 @@ pub(crate) fn admit(inventory: &Inventory, new: &mut Document) -> Result<(), Pro
             "is required for the environment's quota",
         )?;
     }
-    let values = tenancy::scopes(name).chain(environment.map(|it| it.spec.zone.as_str())).map(str::to_owned);
-    new.metadata
-        .labels
-        .extend(["tenant", "project", "environment", "zone"].map(str::to_owned).into_iter().zip(values));
+    let values = tenancy::scopes(name)
+        .chain(environment.map(|it| it.spec.zone.as_str()))
+        .map(str::to_owned);
+    new.metadata.labels.extend(
+        ["tenant", "project", "environment", "zone"]
+            .map(str::to_owned)
+            .into_iter()
+            .zip(values),
+    );
     Ok(())
 }
 
 /// Checks that an API may be published, or that `consumer` may subscribe to it. Returns whether that needs approval.
-pub fn admit_api_use(inventory: &Inventory, api: &ApiSpec, consumer: Option<&str>) -> Result<bool, Problem> {
+pub fn admit_api_use(
+    inventory: &Inventory,
+    api: &ApiSpec,
+    consumer: Option<&str>,
+) -> Result<bool, Problem> {
     let is_dev_test = |name: &str| {
-        inventory.applications.get(name).is_some_and(|it| inventory.application_zone(&it.spec) == DEV_TEST)
+        inventory
+            .applications
+            .get(name)
+            .is_some_and(|it| inventory.application_zone(&it.spec) == DEV_TEST)
     };
     let provider_is_dev_test = is_dev_test(api.application.as_str());
     require(

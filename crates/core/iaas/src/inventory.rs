@@ -11,9 +11,9 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::allocation::{Allocation, Quota};
 use crate::kinds::{
-    EnvironmentSpec, ExternalSystemSpec, FlavorSpec, FlowRuleSpec, ImageSpec, MachineSpec, NetworkSpec,
-    PoolSpec, PriceListSpec, ProjectSpec, ProvisionStatus, SnapshotSpec, TemplateSpec, TenantSpec,
-    VolumeSpec, ZoneSpec,
+    EnvironmentSpec, ExternalSystemSpec, FlavorSpec, FlowRuleSpec, ImageSpec, MachineSpec,
+    NetworkSpec, PoolSpec, PriceListSpec, ProjectSpec, ProvisionStatus, SnapshotSpec, TemplateSpec,
+    TenantSpec, VolumeSpec, ZoneSpec,
 };
 
 /// Resources by name.
@@ -78,7 +78,9 @@ pub fn within<'a, K: Kind>(
     scope: &str,
 ) -> impl Iterator<Item = &'a Object<K>> + use<'a, K> {
     // '.' is the character after '-'.
-    table.range(format!("{scope}-")..format!("{scope}.")).map(|(_, resource)| &**resource)
+    table
+        .range(format!("{scope}-")..format!("{scope}."))
+        .map(|(_, resource)| &**resource)
 }
 
 impl Inventory {
@@ -93,18 +95,23 @@ impl Inventory {
 
     /// The environment that a name is or lies within.
     pub fn environment_of(&self, name: &str) -> Option<&Object<EnvironmentSpec>> {
-        self.environments.get(tenancy::environment(name)?).map(AsRef::as_ref)
+        self.environments
+            .get(tenancy::environment(name)?)
+            .map(AsRef::as_ref)
     }
 
     /// The zone of that environment.
     pub fn zone_of(&self, name: &str) -> Option<&Object<ZoneSpec>> {
-        self.zones.get(&self.environment_of(name)?.spec.zone).map(AsRef::as_ref)
+        self.zones
+            .get(&self.environment_of(name)?.spec.zone)
+            .map(AsRef::as_ref)
     }
 
     /// When a resource or its environment was deleted.
     pub fn deleted_at(&self, metadata: &ObjectMeta) -> Option<Timestamp> {
-        let environment =
-            self.environment_of(&metadata.name).and_then(|environment| environment.metadata.deleted_at);
+        let environment = self
+            .environment_of(&metadata.name)
+            .and_then(|environment| environment.metadata.deleted_at);
         metadata.deleted_at.into_iter().chain(environment).min()
     }
 
@@ -115,19 +122,26 @@ impl Inventory {
 
     /// When the retention period of a deleted resource ends. `None` also if its zone is unknown.
     pub fn purge_at(&self, metadata: &ObjectMeta) -> Option<Timestamp> {
-        let retention = SignedDuration::from_hours(self.zone_of(&metadata.name)?.spec.retention_hours.into());
+        let retention =
+            SignedDuration::from_hours(self.zone_of(&metadata.name)?.spec.retention_hours.into());
         self.deleted_at(metadata)?.checked_add(retention).ok()
     }
 
     /// The plural, metadata and status of every machine, volume and snapshot.
     pub fn workloads(&self) -> impl Iterator<Item = (&'static str, &ObjectMeta, &ProvisionStatus)> {
-        fn rows<K>(table: &Table<K>) -> impl Iterator<Item = (&'static str, &ObjectMeta, &ProvisionStatus)>
+        fn rows<K>(
+            table: &Table<K>,
+        ) -> impl Iterator<Item = (&'static str, &ObjectMeta, &ProvisionStatus)>
         where
             K: Kind<Status = ProvisionStatus>,
         {
-            table.values().map(|resource| (K::PLURAL, &resource.metadata, &resource.status))
+            table
+                .values()
+                .map(|resource| (K::PLURAL, &resource.metadata, &resource.status))
         }
-        rows(&self.machines).chain(rows(&self.volumes)).chain(rows(&self.snapshots))
+        rows(&self.machines)
+            .chain(rows(&self.volumes))
+            .chain(rows(&self.snapshots))
     }
 
     /// The metadata and status of a machine, volume or snapshot.
@@ -135,14 +149,19 @@ impl Inventory {
         match plural {
             MachineSpec::PLURAL => self.machines.get(name).map(|it| (&it.metadata, &it.status)),
             VolumeSpec::PLURAL => self.volumes.get(name).map(|it| (&it.metadata, &it.status)),
-            SnapshotSpec::PLURAL => self.snapshots.get(name).map(|it| (&it.metadata, &it.status)),
+            SnapshotSpec::PLURAL => self
+                .snapshots
+                .get(name)
+                .map(|it| (&it.metadata, &it.status)),
             _ => None,
         }
     }
 
     /// The metadata of everything that lies within a scope's environments.
     pub fn contents(&self, scope: &str) -> Vec<&ObjectMeta> {
-        let mut all: Vec<_> = within(&self.machines, scope).map(|it| &it.metadata).collect();
+        let mut all: Vec<_> = within(&self.machines, scope)
+            .map(|it| &it.metadata)
+            .collect();
         all.extend(within(&self.volumes, scope).map(|it| &it.metadata));
         all.extend(within(&self.snapshots, scope).map(|it| &it.metadata));
         all.extend(within(&self.networks, scope).map(|it| &it.metadata));
@@ -165,14 +184,22 @@ impl Inventory {
 
     /// The hosts on which an application runs, counting at least one per data center.
     pub fn host_count(&self, application: &ApplicationSpec) -> u64 {
-        let hosts_in =
-            |dc: &DcId| self.hosts.values().filter(|host| host.spec.dc == *dc).count().max(1) as u64;
+        let hosts_in = |dc: &DcId| {
+            self.hosts
+                .values()
+                .filter(|host| host.spec.dc == *dc)
+                .count()
+                .max(1) as u64
+        };
         application.data_centers.iter().map(hosts_in).sum()
     }
 
     /// The zone of an application. One without an environment is in the internal zone.
     pub fn application_zone(&self, application: &ApplicationSpec) -> &str {
-        let environment = application.environment.as_ref().and_then(|name| self.environments.get(name));
+        let environment = application
+            .environment
+            .as_ref()
+            .and_then(|name| self.environments.get(name));
         environment.map_or("internal", |environment| &environment.spec.zone)
     }
 
@@ -181,21 +208,35 @@ impl Inventory {
         let shares = self.tenants.get(scope).map(|tenant| &tenant.spec.shares);
         let is_shared = |application: &str| {
             shares.is_some_and(|shares| shares.contains_key(application))
-                || self.applications_in(scope).any(|it| it.name() == application)
+                || self
+                    .applications_in(scope)
+                    .any(|it| it.name() == application)
         };
         let (mut cpu_millis, mut memory_mib) = (0_u64, 0);
         for spec in self.applications_in(scope).map(|it| &it.spec) {
             let (hosts, instances) = (self.host_count(spec), u64::from(spec.instances));
             cpu_millis += hosts * instances * u64::from(spec.cpu_millis.unwrap_or_default());
-            let cache = spec.cache.map_or(0_u64, |cache| u64::from(cache.memory_mib));
-            memory_mib += hosts * (instances * u64::from(spec.memory_mib.unwrap_or_default()) + cache);
+            let cache = spec
+                .cache
+                .map_or(0_u64, |cache| u64::from(cache.memory_mib));
+            memory_mib +=
+                hosts * (instances * u64::from(spec.memory_mib.unwrap_or_default()) + cache);
         }
-        let databases =
-            self.units.values().filter(|unit| is_shared(unit.spec.application.as_str())).count() as u64;
-        let has_unit = |name: &str| self.units.values().any(|unit| unit.spec.application.as_str() == name);
+        let databases = self
+            .units
+            .values()
+            .filter(|unit| is_shared(unit.spec.application.as_str()))
+            .count() as u64;
+        let has_unit = |name: &str| {
+            self.units
+                .values()
+                .any(|unit| unit.spec.application.as_str() == name)
+        };
         let databases = databases
-            + self.applications_in(scope).filter(|it| it.spec.database && !has_unit(it.name())).count()
-                as u64;
+            + self
+                .applications_in(scope)
+                .filter(|it| it.spec.database && !has_unit(it.name()))
+                .count() as u64;
         let machines = within(&self.machines, scope).map(|it| it.status.requested);
         let volumes = within(&self.volumes, scope).map(|it| it.status.requested);
         let snapshots = within(&self.snapshots, scope).map(|it| it.status.requested);
@@ -215,7 +256,10 @@ impl Inventory {
     pub fn quota(&self, scope: &str) -> Quota {
         let tenant = self.tenants.get(scope).map(|it| it.spec.quota);
         let project = self.projects.get(scope).map(|it| it.spec.quota);
-        tenant.or(project).or(self.environments.get(scope).map(|it| it.spec.quota)).unwrap_or_default()
+        tenant
+            .or(project)
+            .or(self.environments.get(scope).map(|it| it.spec.quota))
+            .unwrap_or_default()
     }
 
     /// What is requested of a pool. Each resource counts once, in the pool that its record names.
@@ -227,7 +271,10 @@ impl Inventory {
     }
 
     /// The volumes that a machine should mount.
-    pub fn attached_volumes<'a>(&'a self, machine: &'a str) -> impl Iterator<Item = &'a Object<VolumeSpec>> {
+    pub fn attached_volumes<'a>(
+        &'a self,
+        machine: &'a str,
+    ) -> impl Iterator<Item = &'a Object<VolumeSpec>> {
         let environment = tenancy::environment(machine).unwrap_or_default();
         within(&self.volumes, environment).filter(move |volume| {
             volume.spec.machine() == Some(machine) && volume.metadata.deleted_at.is_none()

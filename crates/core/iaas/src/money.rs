@@ -14,13 +14,18 @@ const INTEGER_DIGITS_MAX: usize = 15;
 fn parse(text: &str, scale: usize) -> Result<i128, String> {
     let digits = text.strip_prefix('-').unwrap_or(text);
     let (integer, fraction) = digits.split_once('.').unwrap_or((digits, "0"));
-    let is_valid =
-        |part: &str, max| (1..=max).contains(&part.len()) && part.bytes().all(|b| b.is_ascii_digit());
+    let is_valid = |part: &str, max| {
+        (1..=max).contains(&part.len()) && part.bytes().all(|b| b.is_ascii_digit())
+    };
     let sign = &text[..text.len() - digits.len()];
     let units = format!("{sign}{integer}{fraction:0<scale$}").parse().ok();
-    units.filter(|_| is_valid(integer, INTEGER_DIGITS_MAX) && is_valid(fraction, scale)).ok_or_else(|| {
-        format!("{text:?} is not a decimal with at most {scale} decimal places, such as \"12.50\"")
-    })
+    units
+        .filter(|_| is_valid(integer, INTEGER_DIGITS_MAX) && is_valid(fraction, scale))
+        .ok_or_else(|| {
+            format!(
+                "{text:?} is not a decimal with at most {scale} decimal places, such as \"12.50\""
+            )
+        })
 }
 
 /// Writes at least two decimal places.
@@ -28,7 +33,10 @@ fn format(units: i128, scale: usize, f: &mut fmt::Formatter<'_>) -> fmt::Result 
     let digits = format!("{:01$}", units.unsigned_abs(), scale + 1);
     let (integer, fraction) = digits.split_at(digits.len() - scale);
     let sign = if units < 0 { "-" } else { "" };
-    f.pad(&format!("{sign}{integer}.{:0<2}", fraction.trim_end_matches('0')))
+    f.pad(&format!(
+        "{sign}{integer}.{:0<2}",
+        fraction.trim_end_matches('0')
+    ))
 }
 
 macro_rules! fixed_point {
@@ -143,7 +151,19 @@ mod tests {
                 (formatted.into(), rounded.into())
             );
         }
-        for invalid in ["", "-", ".5", "1.", "1e3", "+1", "--1", "1.001", "1.-1", "一", "1000000000000000"] {
+        for invalid in [
+            "",
+            "-",
+            ".5",
+            "1.",
+            "1e3",
+            "+1",
+            "--1",
+            "1.001",
+            "1.-1",
+            "一",
+            "1000000000000000",
+        ] {
             assert!(invalid.parse::<Money>().is_err(), "{invalid}");
         }
     }

@@ -8,12 +8,17 @@ use ipnet::Ipv4Net;
 use crate::allocation::{Allocation, Quota};
 use crate::flow::address_of;
 use crate::inventory::{Inventory, within};
-use crate::kinds::{MachineSpec, MachineType, MemberState, NetworkSpec, PoolSpec, is_ready, network_of};
+use crate::kinds::{
+    MachineSpec, MachineType, MemberState, NetworkSpec, PoolSpec, is_ready, network_of,
+};
 
 const SUBNET_PREFIX: u8 = 24;
 
 fn no_capacity(detail: impl std::fmt::Display) -> Problem {
-    Problem::new(Code::NoCapacity, format!("{detail}; ask a platform administrator for more capacity"))
+    Problem::new(
+        Code::NoCapacity,
+        format!("{detail}; ask a platform administrator for more capacity"),
+    )
 }
 
 /// What a new resource needs of its pool.
@@ -42,24 +47,40 @@ pub(crate) fn check_pool(
             violation.split(':').next().unwrap_or_default()
         ));
     }
-    let Some(machine) = needs.machine else { return Ok(()) };
+    let Some(machine) = needs.machine else {
+        return Ok(());
+    };
     if machine.kind == MachineType::VirtualMachine && !pool.status.virtual_machines {
         return Err(format!(
             "pool {name} cannot run virtual machines, because its hosts lack KVM or QEMU; use a container"
         ));
     }
-    match machine.image.as_ref().and_then(|image| inventory.images.get(image)) {
-        Some(image) if !image.status.pools.contains_key(name) => {
-            Err(format!("image {} has not been uploaded to pool {name}", image.name()))
-        }
+    match machine
+        .image
+        .as_ref()
+        .and_then(|image| inventory.images.get(image))
+    {
+        Some(image) if !image.status.pools.contains_key(name) => Err(format!(
+            "image {} has not been uploaded to pool {name}",
+            image.name()
+        )),
         _ => Ok(()),
     }
 }
 
 /// Like [`check_pool`], for the pool to which a resource is bound.
-pub(crate) fn require_pool(inventory: &Inventory, pool: &str, needs: &Needs) -> Result<(), Problem> {
-    let found = inventory.pools.get(pool).ok_or_else(|| format!("pool {pool} does not exist"));
-    found.and_then(|pool| check_pool(inventory, pool, needs)).map_err(no_capacity)
+pub(crate) fn require_pool(
+    inventory: &Inventory,
+    pool: &str,
+    needs: &Needs,
+) -> Result<(), Problem> {
+    let found = inventory
+        .pools
+        .get(pool)
+        .ok_or_else(|| format!("pool {pool} does not exist"));
+    found
+        .and_then(|pool| check_pool(inventory, pool, needs))
+        .map_err(no_capacity)
 }
 
 /// The suitable pool of a zone with the most free memory.
@@ -70,15 +91,26 @@ pub(crate) fn choose_pool<'a>(
 ) -> Result<&'a Object<PoolSpec>, Problem> {
     let mut reasons = Vec::new();
     let pools = inventory.pools.values().filter(|pool| {
-        let is_eligible =
-            pool.spec.zone == zone && needs.data_center.is_none_or(|dc| *dc == pool.spec.data_center);
-        is_eligible && check_pool(inventory, pool, needs).map_err(|reason| reasons.push(reason)).is_ok()
+        let is_eligible = pool.spec.zone == zone
+            && needs
+                .data_center
+                .is_none_or(|dc| *dc == pool.spec.data_center);
+        is_eligible
+            && check_pool(inventory, pool, needs)
+                .map_err(|reason| reasons.push(reason))
+                .is_ok()
     });
     let best = pools.max_by_key(|pool| {
-        pool.status.capacity.memory_mib.saturating_sub(inventory.allocated(pool.name()).memory_mib)
+        pool.status
+            .capacity
+            .memory_mib
+            .saturating_sub(inventory.allocated(pool.name()).memory_mib)
     });
     best.map(AsRef::as_ref).ok_or_else(|| {
-        let place = needs.data_center.map(|dc| format!(" in {dc}")).unwrap_or_default();
+        let place = needs
+            .data_center
+            .map(|dc| format!(" in {dc}"))
+            .unwrap_or_default();
         no_capacity(if reasons.is_empty() {
             format!("zone {zone} has no pool{place}")
         } else {
@@ -88,26 +120,52 @@ pub(crate) fn choose_pool<'a>(
 }
 
 /// The first free subnet of a pool.
-pub(crate) fn free_subnet(inventory: &Inventory, pool: &Object<PoolSpec>) -> Result<Ipv4Net, Problem> {
-    let used: BTreeSet<Ipv4Net> =
-        inventory.networks.values().filter_map(|it| address_of(&it.status)).collect();
-    let mut subnets = pool.spec.address_range.net().subnets(SUBNET_PREFIX).into_iter().flatten();
+pub(crate) fn free_subnet(
+    inventory: &Inventory,
+    pool: &Object<PoolSpec>,
+) -> Result<Ipv4Net, Problem> {
+    let used: BTreeSet<Ipv4Net> = inventory
+        .networks
+        .values()
+        .filter_map(|it| address_of(&it.status))
+        .collect();
+    let mut subnets = pool
+        .spec
+        .address_range
+        .net()
+        .subnets(SUBNET_PREFIX)
+        .into_iter()
+        .flatten();
     subnets
         .find(|subnet| !used.contains(subnet))
         .ok_or_else(|| no_capacity(format!("pool {} has no free subnet", pool.name())))
 }
 
 /// The first free address of a network. The first host address is the gateway's.
-pub(crate) fn free_address(inventory: &Inventory, network: &Object<NetworkSpec>) -> Result<String, Problem> {
-    let machines = within(&inventory.machines, tenancy::environment(network.name()).unwrap_or_default());
-    let used: BTreeSet<_> = machines.filter_map(|machine| machine.status.address.as_ref()).collect();
+pub(crate) fn free_address(
+    inventory: &Inventory,
+    network: &Object<NetworkSpec>,
+) -> Result<String, Problem> {
+    let machines = within(
+        &inventory.machines,
+        tenancy::environment(network.name()).unwrap_or_default(),
+    );
+    let used: BTreeSet<_> = machines
+        .filter_map(|machine| machine.status.address.as_ref())
+        .collect();
     let mut addresses = address_of(&network.status)
         .into_iter()
         .flat_map(|subnet| subnet.hosts().skip(1))
         .map(|ip| ip.to_string());
-    let full =
-        || Problem::new(Code::NoCapacity, format!("network {} is full; create another", network.name()));
-    addresses.find(|address| !used.contains(address)).ok_or_else(full)
+    let full = || {
+        Problem::new(
+            Code::NoCapacity,
+            format!("network {} is full; create another", network.name()),
+        )
+    };
+    addresses
+        .find(|address| !used.contains(address))
+        .ok_or_else(full)
 }
 
 /// A member without another machine of the anti-affinity group; `None` for a machine without a group.
@@ -115,19 +173,30 @@ pub(crate) fn exclusive_member(
     inventory: &Inventory,
     machine: &Object<MachineSpec>,
 ) -> Result<Option<String>, Problem> {
-    let Some(group) = &machine.spec.anti_affinity else { return Ok(None) };
+    let Some(group) = &machine.spec.anti_affinity else {
+        return Ok(None);
+    };
     let pool = inventory
         .networks
         .get(&network_of(machine))
         .and_then(|network| inventory.pools.get(&network.status.pool));
-    let peers = within(&inventory.machines, tenancy::environment(machine.name()).unwrap_or_default());
+    let peers = within(
+        &inventory.machines,
+        tenancy::environment(machine.name()).unwrap_or_default(),
+    );
     let peers = peers.filter(|peer| {
         peer.spec.anti_affinity.as_ref() == Some(group) && peer.status.pool == machine.status.pool
     });
-    let taken: BTreeSet<_> = peers.filter_map(|peer| peer.status.member.as_ref()).collect();
+    let taken: BTreeSet<_> = peers
+        .filter_map(|peer| peer.status.member.as_ref())
+        .collect();
     let mut members = pool.iter().flat_map(|pool| &pool.status.members);
-    let free = members.find(|(name, state)| **state == MemberState::Online && !taken.contains(name));
-    let full =
-        || no_capacity(format!("every online host already has a machine of the anti-affinity group {group}"));
+    let free =
+        members.find(|(name, state)| **state == MemberState::Online && !taken.contains(name));
+    let full = || {
+        no_capacity(format!(
+            "every online host already has a machine of the anti-affinity group {group}"
+        ))
+    };
     free.map(|(name, _)| Some(name.clone())).ok_or_else(full)
 }

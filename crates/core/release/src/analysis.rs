@@ -75,14 +75,24 @@ impl AnalysisSpec {
         let has_limit = |check: &MetricCheck| check.min.or(check.max).or(check.max_ratio).is_some();
         let rules = [
             (self.min_requests >= 10, "min_requests: must be at least 10"),
-            ((0.0..=10.0).contains(&self.max_error_increase), "max_error_increase: must be between 0 and 10"),
-            ((1..=100).contains(&self.max_latency_ratio), "max_latency_ratio: must be between 1 and 100"),
+            (
+                (0.0..=10.0).contains(&self.max_error_increase),
+                "max_error_increase: must be between 0 and 10",
+            ),
+            (
+                (1..=100).contains(&self.max_latency_ratio),
+                "max_latency_ratio: must be between 1 and 100",
+            ),
             (
                 self.checks.len() <= 8 && self.checks.iter().all(has_limit),
                 "checks: at most 8 are allowed, each with min, max or max_ratio",
             ),
         ];
-        rules.iter().filter(|(is_valid, _)| !is_valid).map(|(_, message)| (*message).to_owned()).collect()
+        rules
+            .iter()
+            .filter(|(is_valid, _)| !is_valid)
+            .map(|(_, message)| (*message).to_owned())
+            .collect()
     }
 }
 
@@ -141,7 +151,13 @@ pub struct StepAnalysis {
 impl StepAnalysis {
     /// Starts a step.
     pub fn new(description: String, epochs: u64, now: Timestamp) -> Self {
-        Self { description, started_at: now, window_at: now, epochs, ..Self::default() }
+        Self {
+            description,
+            started_at: now,
+            window_at: now,
+            epochs,
+            ..Self::default()
+        }
     }
 
     /// The identifier of the window.
@@ -167,8 +183,10 @@ impl StepAnalysis {
         baseline: &TrackSample,
         now: Timestamp,
     ) -> Decision {
-        let (elapsed, duration) =
-            (now.duration_since(self.window_at), SignedDuration::from_secs(duration_s.into()));
+        let (elapsed, duration) = (
+            now.duration_since(self.window_at),
+            SignedDuration::from_secs(duration_s.into()),
+        );
         (self.stable, self.canary) = (seen.stable, seen.canary);
         if self.stable.requests() < spec.min_requests.into() {
             self.stable.add(baseline);
@@ -179,32 +197,52 @@ impl StepAnalysis {
             self.marks.drain(..self.marks.len().saturating_sub(2));
         }
         let recent = self.marks.first().and_then(|mark| self.canary.since(mark));
-        let checks: Vec<_> =
-            spec.checks.iter().zip(&seen.checks).map(|(check, values)| check.violation(*values)).collect();
-        let proven = |canary: &TrackSample| regression(spec, canary, &self.stable, Z_CANARY, Z_STABLE);
+        let checks: Vec<_> = spec
+            .checks
+            .iter()
+            .zip(&seen.checks)
+            .map(|(check, values)| check.violation(*values))
+            .collect();
+        let proven =
+            |canary: &TrackSample| regression(spec, canary, &self.stable, Z_CANARY, Z_STABLE);
         let failure = proven(&self.canary).or_else(|| proven(recent.as_ref()?));
-        let failure = seen.crash.or(failure).or_else(|| checks.iter().find_map(|it| it.clone().ok()?));
+        let failure = seen
+            .crash
+            .or(failure)
+            .or_else(|| checks.iter().find_map(|it| it.clone().ok()?));
         if let Some(reason) = failure {
-            let is_confirmed = now.duration_since(*self.failing_since.get_or_insert(now)) >= CONFIRMATION;
+            let is_confirmed =
+                now.duration_since(*self.failing_since.get_or_insert(now)) >= CONFIRMATION;
             self.note.clone_from(&reason);
-            return if is_confirmed { Decision::Fail(reason) } else { Decision::Wait(reason) };
+            return if is_confirmed {
+                Decision::Fail(reason)
+            } else {
+                Decision::Wait(reason)
+            };
         }
         self.failing_since = None;
         let requests = self.canary.requests();
         let doubt = (requests < spec.min_requests.into())
             .then(|| {
-                format!("missing data: the canary has served {requests} of {} requests", spec.min_requests)
+                format!(
+                    "missing data: the canary has served {requests} of {} requests",
+                    spec.min_requests
+                )
             })
             .or_else(|| checks.into_iter().find_map(Result::err))
             .or_else(|| regression(spec, &self.canary, &self.stable, 0.0, 0.0));
         self.note = doubt.clone().unwrap_or_default();
         match doubt {
             _ if self.is_passed => Decision::Pass,
-            Some(reason) if elapsed > duration + SignedDuration::from_secs(spec.timeout_s.into()) => {
+            Some(reason)
+                if elapsed > duration + SignedDuration::from_secs(spec.timeout_s.into()) =>
+            {
                 Decision::Fail(reason)
             }
             Some(reason) => Decision::Wait(reason),
-            None if elapsed < duration => Decision::Wait(format!("healthy after {requests} requests")),
+            None if elapsed < duration => {
+                Decision::Wait(format!("healthy after {requests} requests"))
+            }
             None => Decision::Pass,
         }
     }
@@ -214,16 +252,30 @@ impl MetricCheck {
     /// The violated limit, if any. Fails if a value that it needs is missing or not finite.
     fn violation(&self, values: [Option<f64>; 2]) -> Result<Option<String>, String> {
         let [canary, stable] = values.map(|value| value.filter(|it| it.is_finite()));
-        let missing = || format!("missing data: the query of {} does not yield one number", self.name);
+        let missing = || {
+            format!(
+                "missing data: the query of {} does not yield one number",
+                self.name
+            )
+        };
         let canary = canary.ok_or_else(missing)?;
         let relative = self
             .max_ratio
             .map(|ratio| stable.map(|stable| ratio * stable).ok_or_else(missing))
             .transpose()?;
-        let above =
-            self.max.into_iter().chain(relative).find(|max| canary > *max).map(|max| format!("above {max}"));
-        let below = self.min.filter(|min| canary < *min).map(|min| format!("below {min}"));
-        Ok(above.or(below).map(|limit| format!("{} is {canary}, {limit}", self.name)))
+        let above = self
+            .max
+            .into_iter()
+            .chain(relative)
+            .find(|max| canary > *max)
+            .map(|max| format!("above {max}"));
+        let below = self
+            .min
+            .filter(|min| canary < *min)
+            .map(|min| format!("below {min}"));
+        Ok(above
+            .or(below)
+            .map(|limit| format!("{} is {canary}, {limit}", self.name)))
     }
 }
 
@@ -244,10 +296,17 @@ fn regression(
             "{count} of the canary's {total} requests {what}, and {stable_count} of the stable version's {stable_total}"
         )
     };
-    if exceeds(canary.errors, stable.errors, spec.max_error_increase / 100.0) {
+    if exceeds(
+        canary.errors,
+        stable.errors,
+        spec.max_error_increase / 100.0,
+    ) {
         return Some(describe(canary.errors, stable.errors, "failed"));
     }
-    let slow_ms = stable.p95_ms().saturating_mul(spec.max_latency_ratio).max(SLOW_MS_MIN);
+    let slow_ms = stable
+        .p95_ms()
+        .saturating_mul(spec.max_latency_ratio)
+        .max(SLOW_MS_MIN);
     // A bucket counts only if all its requests are slow. The gateway's bounds are at most 2.5 times apart.
     let [slow, stable_slow] =
         [canary, stable].map(|sample| sample.slower_than((slow_ms / 2).saturating_mul(5) - 1));
@@ -256,13 +315,17 @@ fn regression(
 }
 
 /// A bound of the Wilson score interval (Wilson, 1927) of `count / total`: the upper one for a positive `z`. 0 without a sample.
-#[expect(clippy::cast_precision_loss, reason = "request counts are far below 2^52")]
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "request counts are far below 2^52"
+)]
 fn wilson(count: u64, total: u64, z: f64) -> f64 {
     if total == 0 {
         return 0.0;
     }
     let (n, p) = (total as f64, count.min(total) as f64 / total as f64);
-    (p + z * z / (2.0 * n) + z * (p * (1.0 - p) / n + z * z / (4.0 * n * n)).sqrt()) / (1.0 + z * z / n)
+    (p + z * z / (2.0 * n) + z * (p * (1.0 - p) / n + z * z / (4.0 * n * n)).sqrt())
+        / (1.0 + z * z / n)
 }
 
 #[cfg(test)]
@@ -285,14 +348,19 @@ mod tests {
         let (mut random, mut seen) = (ChaCha8Rng::seed_from_u64(seed), Observation::default());
         let mut step = StepAnalysis::new(String::new(), 0, second(0));
         for now in 1.. {
-            for (sample, count, (errors, latency_ms)) in
-                [(&mut seen.canary, 20, canary(now)), (&mut seen.stable, 180, HEALTHY)]
-            {
+            for (sample, count, (errors, latency_ms)) in [
+                (&mut seen.canary, 20, canary(now)),
+                (&mut seen.stable, 180, HEALTHY),
+            ] {
                 for _ in 0..count {
                     sample.errors += u64::from(random.random_bool(errors));
                     *sample
                         .latency_ms
-                        .entry(if random.random_bool(0.03) { 500 } else { latency_ms })
+                        .entry(if random.random_bool(0.03) {
+                            500
+                        } else {
+                            latency_ms
+                        })
                         .or_default() += 1;
                 }
             }
@@ -314,15 +382,21 @@ mod tests {
     #[test]
     fn identical_build_always_passes() {
         for seed in 0..300 {
-            assert_eq!(simulate(seed, 0, |_| HEALTHY).1, Decision::Pass, "seed {seed}");
+            assert_eq!(
+                simulate(seed, 0, |_| HEALTHY).1,
+                Decision::Pass,
+                "seed {seed}"
+            );
         }
     }
 
     #[test]
     fn failing_or_slow_canary_is_rolled_back_quickly() {
-        for (seed, (behavior, cause)) in
-            (0..100).zip([((0.2, 25), "failed"), ((0.005, 500), "took more than")].into_iter().cycle())
-        {
+        for (seed, (behavior, cause)) in (0..100).zip(
+            [((0.2, 25), "failed"), ((0.005, 500), "took more than")]
+                .into_iter()
+                .cycle(),
+        ) {
             let (at, decision) = simulate(seed, 0, |_| behavior);
             assert!(
                 at <= 12 && matches!(&decision, Decision::Fail(reason) if reason.contains(cause)),
@@ -333,15 +407,28 @@ mod tests {
 
     #[test]
     fn canary_that_waits_for_a_person_can_still_fail() {
-        let (at, decision) = simulate(1, i64::MAX, |now| if now < 600 { HEALTHY } else { (0.2, 25) });
-        assert!((600..620).contains(&at) && matches!(decision, Decision::Fail(_)), "{at} {decision:?}");
+        let (at, decision) = simulate(
+            1,
+            i64::MAX,
+            |now| if now < 600 { HEALTHY } else { (0.2, 25) },
+        );
+        assert!(
+            (600..620).contains(&at) && matches!(decision, Decision::Fail(_)),
+            "{at} {decision:?}"
+        );
     }
 
     #[test]
     fn missing_data_never_passes() {
-        let check =
-            MetricCheck { name: "declines".to_owned(), max_ratio: Some(2.0), ..MetricCheck::default() };
-        let spec = AnalysisSpec { checks: vec![check], ..AnalysisSpec::default() };
+        let check = MetricCheck {
+            name: "declines".to_owned(),
+            max_ratio: Some(2.0),
+            ..MetricCheck::default()
+        };
+        let spec = AnalysisSpec {
+            checks: vec![check],
+            ..AnalysisSpec::default()
+        };
         for (requests, values, expected) in [
             (100, [Some(2.0), Some(1.0)], ""),
             (100, [Some(3.0), Some(1.0)], "declines is 3, above 2"),
@@ -350,16 +437,29 @@ mod tests {
             (100, [Some(f64::NAN), Some(1.0)], "missing data"),
             (100, [Some(1.0), Some(f64::INFINITY)], "missing data"),
         ] {
-            let canary = TrackSample { errors: 0, latency_ms: [(25, requests)].into() };
-            let seen = Observation { canary, checks: vec![values], ..Observation::default() };
+            let canary = TrackSample {
+                errors: 0,
+                latency_ms: [(25, requests)].into(),
+            };
+            let seen = Observation {
+                canary,
+                checks: vec![values],
+                ..Observation::default()
+            };
             let mut step = StepAnalysis::new(String::new(), 0, second(0));
-            match [1, 700]
-                .map(|now| step.evaluate(&spec, 0, seen.clone(), &TrackSample::default(), second(now)))
-            {
+            match [1, 700].map(|now| {
+                step.evaluate(&spec, 0, seen.clone(), &TrackSample::default(), second(now))
+            }) {
                 [Decision::Wait(_), Decision::Fail(reason)] => {
-                    assert!(!expected.is_empty() && reason.starts_with(expected), "{reason}");
+                    assert!(
+                        !expected.is_empty() && reason.starts_with(expected),
+                        "{reason}"
+                    );
                 }
-                decisions => assert_eq!((decisions, expected), ([Decision::Pass, Decision::Pass], "")),
+                decisions => assert_eq!(
+                    (decisions, expected),
+                    ([Decision::Pass, Decision::Pass], "")
+                ),
             }
         }
     }

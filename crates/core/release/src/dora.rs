@@ -38,7 +38,11 @@ pub struct DeliveryMetrics {
 impl DeliveryMetrics {
     /// Computes the metrics.
     pub fn of(deployments: &[Deployment], now: Timestamp) -> Self {
-        let recent = || deployments.iter().filter(|it| now.duration_since(it.at) <= PERIOD);
+        let recent = || {
+            deployments
+                .iter()
+                .filter(|it| now.duration_since(it.at) <= PERIOD)
+        };
         let sorted = |field: fn(&Deployment) -> Option<i64>| {
             let mut values: Vec<i64> = recent().filter_map(field).collect();
             values.sort_unstable();

@@ -6,7 +6,9 @@ use dujiang_api::migration::Migration;
 ///
 /// `applied` is the highest version that all units have. Fails if an expand migration depends on a pending contract.
 pub fn expand_count(migrations: &[Migration], applied: i32) -> Result<usize, String> {
-    let first_contract = migrations.iter().position(|it| it.version > applied && it.is_contract());
+    let first_contract = migrations
+        .iter()
+        .position(|it| it.version > applied && it.is_contract());
     let (expand, rest) = migrations.split_at(first_contract.unwrap_or(migrations.len()));
     match rest.iter().find(|it| !it.is_contract()) {
         None => Ok(expand.len()),
@@ -20,7 +22,10 @@ pub fn expand_count(migrations: &[Migration], applied: i32) -> Result<usize, Str
 /// Fails if the databases have a contract migration that a release does not know, and which may therefore break it.
 pub fn check_compatible(release: &[Migration], stored: &[Migration]) -> Result<(), String> {
     let known = release.last().map_or(0, |it| it.version);
-    match stored.iter().find(|it| it.version > known && it.is_contract()) {
+    match stored
+        .iter()
+        .find(|it| it.version > known && it.is_contract())
+    {
         None => Ok(()),
         Some(contract) => Err(format!(
             "the release predates the contract migration {}; fix the fault in a new release",
@@ -35,16 +40,36 @@ mod tests {
 
     /// `c` is a contract migration.
     fn migrations(kinds: &str) -> Vec<Migration> {
-        let sql = |kind| if kind == 'c' { "-- dujiang: contract" } else { "" }.to_owned();
-        (1..).zip(kinds.chars()).map(|(version, kind)| Migration { version, sql: sql(kind) }).collect()
+        let sql = |kind| {
+            if kind == 'c' {
+                "-- dujiang: contract"
+            } else {
+                ""
+            }
+            .to_owned()
+        };
+        (1..)
+            .zip(kinds.chars())
+            .map(|(version, kind)| Migration {
+                version,
+                sql: sql(kind),
+            })
+            .collect()
     }
 
     #[test]
     fn contracts_wait_and_forbid_older_releases() {
-        for (kinds, applied, expected) in
-            [("ee", 0, Some(2)), ("eecc", 1, Some(2)), ("ece", 1, None), ("ece", 2, Some(3))]
-        {
-            assert_eq!(expand_count(&migrations(kinds), applied).ok(), expected, "{kinds}");
+        for (kinds, applied, expected) in [
+            ("ee", 0, Some(2)),
+            ("eecc", 1, Some(2)),
+            ("ece", 1, None),
+            ("ece", 2, Some(3)),
+        ] {
+            assert_eq!(
+                expand_count(&migrations(kinds), applied).ok(),
+                expected,
+                "{kinds}"
+            );
         }
         assert!(check_compatible(&migrations("ec"), &migrations("ece")).is_ok());
         assert!(check_compatible(&migrations("e"), &migrations("ece")).is_err());

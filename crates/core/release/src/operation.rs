@@ -59,9 +59,20 @@ params! {
 
 /// The release and stage of any kind of rollout; `None` for another operation.
 pub fn rollout_of(spec: &OperationSpec) -> Option<Promote> {
-    let is_rollout = spec.is::<Promote>() || spec.is::<PromoteInEmergency>() || spec.is::<RollBackRelease>();
-    let text = |name: &str| Some(spec.params[name].as_str().filter(|_| is_rollout)?.to_owned());
-    Some(Promote { release: text("release")?, stage: text("stage")? })
+    let is_rollout =
+        spec.is::<Promote>() || spec.is::<PromoteInEmergency>() || spec.is::<RollBackRelease>();
+    let text = |name: &str| {
+        Some(
+            spec.params[name]
+                .as_str()
+                .filter(|_| is_rollout)?
+                .to_owned(),
+        )
+    };
+    Some(Promote {
+        release: text("release")?,
+        stage: text("stage")?,
+    })
 }
 
 /// The result of a rollout's operation.

@@ -6,7 +6,9 @@ use dujiang_api::canary::Cohort;
 use dujiang_api::ids::check_name;
 use dujiang_api::platform::Empty;
 use dujiang_api::validation::{check_url, join};
-use dujiang_api::{AccessClass, AppId, FieldErrors, Kind, Object, Reference, ResourceSet, UnitId, settings};
+use dujiang_api::{
+    AccessClass, AppId, FieldErrors, Kind, Object, Reference, ResourceSet, UnitId, settings,
+};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -152,8 +154,16 @@ impl CanaryStep {
     /// Its customers, such as `staff, 10 % of customers`.
     pub fn describe(&self) -> String {
         let percent = (self.percent > 0).then(|| format!("{} % of customers", self.percent));
-        let names = self.cohorts.iter().cloned().chain(self.units.iter().map(ToString::to_string));
-        if self.has_customers() { join(names.chain(percent)) } else { "preview".to_owned() }
+        let names = self
+            .cohorts
+            .iter()
+            .cloned()
+            .chain(self.units.iter().map(ToString::to_string));
+        if self.has_customers() {
+            join(names.chain(percent))
+        } else {
+            "preview".to_owned()
+        }
     }
 }
 
@@ -195,9 +205,15 @@ impl PipelineSpec {
     pub fn stage(&self, name: &str) -> Result<(&Stage, Option<&Stage>), String> {
         let index = self.stages.iter().position(|stage| stage.name == name);
         let index = index.ok_or_else(|| {
-            format!("there is no stage {name}; use one of {}", join(self.stages.iter().map(|it| &it.name)))
+            format!(
+                "there is no stage {name}; use one of {}",
+                join(self.stages.iter().map(|it| &it.name))
+            )
         })?;
-        Ok((&self.stages[index], index.checked_sub(1).map(|previous| &self.stages[previous])))
+        Ok((
+            &self.stages[index],
+            index.checked_sub(1).map(|previous| &self.stages[previous]),
+        ))
     }
 }
 
@@ -206,8 +222,11 @@ impl Kind for PipelineSpec {
 
     const KIND: &'static str = "Pipeline";
     const PLURAL: &'static str = "pipelines";
-    const COLUMNS: &'static [(&'static str, &'static str)] =
-        &[("Source", "/spec/source/url"), ("Releases", "/status/releases"), ("Error", "/status/poll_error")];
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("Source", "/spec/source/url"),
+        ("Releases", "/status/releases"),
+        ("Error", "/status/poll_error"),
+    ];
     const RELATED: &'static [&'static str] = &[Self::PLURAL, "environments"];
     const ACCESS: AccessClass = AccessClass::Workload;
 
@@ -215,8 +234,18 @@ impl Kind for PipelineSpec {
         PipelineStatus::default()
     }
 
-    fn validate(new: &Pipeline, _: Option<&Pipeline>, others: &ResourceSet, errors: &mut FieldErrors) {
-        let Self { source, stages, cohorts, .. } = &new.spec;
+    fn validate(
+        new: &Pipeline,
+        _: Option<&Pipeline>,
+        others: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
+        let Self {
+            source,
+            stages,
+            cohorts,
+            ..
+        } = &new.spec;
         errors.length("metadata.name", new.name().len(), 1..=NAME_LEN_MAX);
         if let Some(source) = source {
             validate_source(source, errors);
@@ -238,7 +267,8 @@ impl Kind for PipelineSpec {
             errors.length(&format!("{field}.values"), cohort.values.len(), 1..=256);
         }
         errors.length("spec.stages", stages.len(), 1..=LIST_MAX);
-        let (others, mut names, mut applications) = (others.list::<Self>(), BTreeSet::new(), BTreeSet::new());
+        let (others, mut names, mut applications) =
+            (others.list::<Self>(), BTreeSet::new(), BTreeSet::new());
         for (index, stage) in stages.iter().enumerate() {
             let field = |name: &str| format!("spec.stages[{index}].{name}");
             errors.require(
@@ -246,21 +276,32 @@ impl Kind for PipelineSpec {
                 &field("name"),
                 "must be a unique name",
             );
-            let owner = others
-                .iter()
-                .find(|other| other.spec.stages.iter().any(|it| it.application == stage.application));
+            let owner = others.iter().find(|other| {
+                other
+                    .spec
+                    .stages
+                    .iter()
+                    .any(|it| it.application == stage.application)
+            });
             let owner = owner
                 .map(Pipeline::name)
                 .or_else(|| (!applications.insert(&stage.application)).then(|| new.name()));
             errors.check(
                 &field("application"),
-                owner.map_or(Ok(()), |owner| Err(format!("belongs to another stage of {owner}"))),
+                owner.map_or(Ok(()), |owner| {
+                    Err(format!("belongs to another stage of {owner}"))
+                }),
             );
-            let is_path =
-                |path: &String| path.starts_with('/') && path.bytes().all(|byte| byte.is_ascii_graphic());
-            for (name, paths) in
-                [("verify", &stage.verify), ("privileges.shared_prefixes", &stage.privileges.shared_prefixes)]
-            {
+            let is_path = |path: &String| {
+                path.starts_with('/') && path.bytes().all(|byte| byte.is_ascii_graphic())
+            };
+            for (name, paths) in [
+                ("verify", &stage.verify),
+                (
+                    "privileges.shared_prefixes",
+                    &stage.privileges.shared_prefixes,
+                ),
+            ] {
                 errors.require(
                     paths.len() <= LIST_MAX && paths.iter().all(is_path),
                     &field(name),
@@ -287,13 +328,29 @@ impl Kind for PipelineSpec {
     }
 
     fn references(pipeline: &Pipeline) -> Vec<Reference> {
-        let names = pipeline.spec.stages.iter().filter_map(|stage| stage.environment.clone());
-        names.map(|name| Reference { field: "spec.stages", kind: "Environment", name }).collect()
+        let names = pipeline
+            .spec
+            .stages
+            .iter()
+            .filter_map(|stage| stage.environment.clone());
+        names
+            .map(|name| Reference {
+                field: "spec.stages",
+                kind: "Environment",
+                name,
+            })
+            .collect()
     }
 }
 
 fn validate_source(
-    GitSource { url, branch, directory, poll_s, status_url }: &GitSource,
+    GitSource {
+        url,
+        branch,
+        directory,
+        poll_s,
+        status_url,
+    }: &GitSource,
     errors: &mut FieldErrors,
 ) {
     let is_word = |text: &str| {
@@ -304,7 +361,11 @@ fn validate_source(
     let origin = |url: &str| url.splitn(4, '/').take(3).collect::<Vec<_>>().join("/");
     errors.require(is_word(url), "spec.source.url", "must be a Git URL");
     let message = format!("must not contain credentials; store the secret {GIT_TOKEN} instead");
-    errors.require(!(url.starts_with("http") && origin(url).contains('@')), "spec.source.url", message);
+    errors.require(
+        !(url.starts_with("http") && origin(url).contains('@')),
+        "spec.source.url",
+        message,
+    );
     errors.require(
         is_word(branch) && !branch.contains(['*', '?', '[', ':']),
         "spec.source.branch",
@@ -348,11 +409,19 @@ impl Kind for PipelineSecretSpec {
         Empty {}
     }
 
-    fn validate(new: &Object<Self>, _: Option<&Object<Self>>, _: &ResourceSet, errors: &mut FieldErrors) {
+    fn validate(
+        new: &Object<Self>,
+        _: Option<&Object<Self>>,
+        _: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
         settings::validate("spec.secrets", &new.spec.secrets, errors);
     }
 
     fn references(secret: &Object<Self>) -> Vec<Reference> {
-        vec![Reference::to::<PipelineSpec>("metadata.name", secret.name())]
+        vec![Reference::to::<PipelineSpec>(
+            "metadata.name",
+            secret.name(),
+        )]
     }
 }

@@ -103,35 +103,65 @@ pub fn is_inside(path: &str) -> bool {
 impl Project {
     /// Parses and validates the file. The error has the line, if it is known, and the cause.
     pub fn parse(text: &str) -> Result<Self, (Option<usize>, String)> {
-        let project: Self =
-            serde_saphyr::from_str_with_options(text, serde_saphyr::options! { with_snippet: false })
-                .map_err(|error| {
-                    (error.location().and_then(|it| usize::try_from(it.line()).ok()), error.to_string())
-                })?;
+        let project: Self = serde_saphyr::from_str_with_options(
+            text,
+            serde_saphyr::options! { with_snippet: false },
+        )
+        .map_err(|error| {
+            (
+                error
+                    .location()
+                    .and_then(|it| usize::try_from(it.line()).ok()),
+                error.to_string(),
+            )
+        })?;
         project.validate().map_err(|cause| (None, cause))?;
         Ok(project)
     }
 
     fn validate(&self) -> Result<(), String> {
-        let BuildDefinition { steps, cache, sbom, image_digest } = &self.pipeline;
+        let BuildDefinition {
+            steps,
+            cache,
+            sbom,
+            image_digest,
+        } = &self.pipeline;
         let reports = steps.iter().flat_map(|step| &step.junit);
-        let mut paths = self.files.iter().chain(cache).chain(sbom).chain(image_digest).chain(reports);
+        let mut paths = self
+            .files
+            .iter()
+            .chain(cache)
+            .chain(sbom)
+            .chain(image_digest)
+            .chain(reports);
         if let Some(path) = paths.find(|path| !is_inside(path)) {
-            return Err(format!("{path:?} is not a relative path without `.` and `..`"));
+            return Err(format!(
+                "{path:?} is not a relative path without `.` and `..`"
+            ));
         }
         let mut names = BTreeSet::from(BUILT_IN_STEPS);
-        if let Some(step) =
-            steps.iter().find(|step| check_name(&step.name).is_err() || !names.insert(&step.name))
+        if let Some(step) = steps
+            .iter()
+            .find(|step| check_name(&step.name).is_err() || !names.insert(&step.name))
         {
-            return Err(format!("pipeline.steps: {:?} is not a unique name of a-z, 0-9 and '-'", step.name));
+            return Err(format!(
+                "pipeline.steps: {:?} is not a unique name of a-z, 0-9 and '-'",
+                step.name
+            ));
         }
-        let seconds = steps.iter().fold(0_u64, |sum, step| sum.saturating_add(step.timeout_s));
+        let seconds = steps
+            .iter()
+            .fold(0_u64, |sum, step| sum.saturating_add(step.timeout_s));
         if steps.len() > STEPS_MAX || seconds > RUN_SECONDS_MAX {
             return Err(format!(
                 "pipeline.steps: at most {STEPS_MAX} are allowed, whose timeouts add up to 6 hours"
             ));
         }
-        if self.command.is_empty() { Err("command: must not be empty".to_owned()) } else { Ok(()) }
+        if self.command.is_empty() {
+            Err("command: must not be empty".to_owned())
+        } else {
+            Ok(())
+        }
     }
 
     /// What an instance runs, without its files.
@@ -152,14 +182,32 @@ impl Project {
 
     /// The fields of an application's spec that the project determines. With the SDK, the platform manifest has the routes.
     pub fn fields(&self, template: &InstanceTemplate) -> Map<String, Value> {
-        let Self { owner, sdk, environment, autoscale, hostnames, routes, database, cache, jobs, .. } = self;
-        let mut parts = vec![json!(template), json!({"owner": owner, "sdk": sdk, "suspended": false})];
+        let Self {
+            owner,
+            sdk,
+            environment,
+            autoscale,
+            hostnames,
+            routes,
+            database,
+            cache,
+            jobs,
+            ..
+        } = self;
+        let mut parts = vec![
+            json!(template),
+            json!({"owner": owner, "sdk": sdk, "suspended": false}),
+        ];
         parts.extend((!sdk).then(|| {
             json!({"environment": environment, "autoscale": autoscale, "hostnames": hostnames, "routes": routes,
                 "database": database, "cache": cache, "jobs": jobs})
         }));
         parts.extend(self.instances.map(|count| json!({"instances": count})));
-        parts.extend(self.data_centers.as_ref().map(|all| json!({"data_centers": all})));
+        parts.extend(
+            self.data_centers
+                .as_ref()
+                .map(|all| json!({"data_centers": all})),
+        );
         parts
             .iter()
             .filter_map(Value::as_object)
@@ -184,8 +232,11 @@ pub fn with_fields(mut spec: Value, fields: &Map<String, Value>) -> Value {
 
 /// The first port of a new application; `None` if all are taken.
 pub fn free_port(applications: &[Application]) -> Option<u16> {
-    let is_free =
-        |port: &u16| applications.iter().all(|other| other.spec.port.abs_diff(*port) >= PORT_SPACING);
+    let is_free = |port: &u16| {
+        applications
+            .iter()
+            .all(|other| other.spec.port.abs_diff(*port) >= PORT_SPACING)
+    };
     PORTS.step_by(PORT_SPACING.into()).find(is_free)
 }
 
@@ -198,8 +249,14 @@ mod tests {
         for (text, cause) in [
             ("files: [../key]", "not a relative path"),
             ("pipeline: {cache: [/etc]}", "not a relative path"),
-            ("pipeline: {steps: [{name: standards, run: 'true'}]}", "not a unique name"),
-            ("pipeline: {steps: [{name: a, run: 'true', timeout_s: 18446744073709551615}]}", "6 hours"),
+            (
+                "pipeline: {steps: [{name: standards, run: 'true'}]}",
+                "not a unique name",
+            ),
+            (
+                "pipeline: {steps: [{name: a, run: 'true', timeout_s: 18446744073709551615}]}",
+                "6 hours",
+            ),
             ("pipelines: {}", "unknown field"),
         ] {
             let (_, error) = Project::parse(&format!("name: a\ncommand: [a]\n{text}")).unwrap_err();

@@ -119,13 +119,17 @@ impl ReleaseSpec {
 impl ReleaseStatus {
     /// Whether it is verified in a stage.
     pub fn is_verified(&self, stage: &str) -> bool {
-        self.stages.get(stage).is_some_and(|record| record.outcome == StageOutcome::Verified)
+        self.stages
+            .get(stage)
+            .is_some_and(|record| record.outcome == StageOutcome::Verified)
     }
 }
 
 /// The pipeline in a release's name.
 pub fn pipeline_of(release: &str) -> &str {
-    release.rsplit_once('-').map_or(release, |(pipeline, _)| pipeline)
+    release
+        .rsplit_once('-')
+        .map_or(release, |(pipeline, _)| pipeline)
 }
 
 impl Kind for ReleaseSpec {
@@ -173,10 +177,22 @@ impl Kind for RegistrySpec {
         Empty {}
     }
 
-    fn validate(new: &Object<Self>, _: Option<&Object<Self>>, _: &ResourceSet, errors: &mut FieldErrors) {
-        errors.require(new.name() == REGISTRY_NAME, "metadata.name", format!("must be {REGISTRY_NAME}"));
+    fn validate(
+        new: &Object<Self>,
+        _: Option<&Object<Self>>,
+        _: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
+        errors.require(
+            new.name() == REGISTRY_NAME,
+            "metadata.name",
+            format!("must be {REGISTRY_NAME}"),
+        );
         let is_part = |part: &str| {
-            !part.is_empty() && part.bytes().all(|it| it.is_ascii_alphanumeric() || b".:_-".contains(&it))
+            !part.is_empty()
+                && part
+                    .bytes()
+                    .all(|it| it.is_ascii_alphanumeric() || b".:_-".contains(&it))
         };
         errors.require(
             new.spec.prefix.split('/').all(is_part),
@@ -216,16 +232,28 @@ impl Kind for FreezeWindowSpec {
 
     const KIND: &'static str = "FreezeWindow";
     const PLURAL: &'static str = "freezewindows";
-    const COLUMNS: &'static [(&'static str, &'static str)] =
-        &[("From", "/spec/from"), ("Until", "/spec/until"), ("Reason", "/spec/reason")];
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("From", "/spec/from"),
+        ("Until", "/spec/until"),
+        ("Reason", "/spec/reason"),
+    ];
     const ACCESS: AccessClass = AccessClass::Platform;
 
     fn initial_status(&self, _: Timestamp) -> Empty {
         Empty {}
     }
 
-    fn validate(new: &Object<Self>, _: Option<&Object<Self>>, _: &ResourceSet, errors: &mut FieldErrors) {
-        errors.require(new.spec.from < new.spec.until, "spec.until", "must be after spec.from");
+    fn validate(
+        new: &Object<Self>,
+        _: Option<&Object<Self>>,
+        _: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
+        errors.require(
+            new.spec.from < new.spec.until,
+            "spec.until",
+            "must be after spec.from",
+        );
         errors.length("spec.reason", new.spec.reason.len(), 1..=256);
     }
 }

@@ -29,23 +29,33 @@ pub fn authorize(grants: &[Grant], caller: Caller<'_>, path: &str) -> Result<usi
     }
     if is_ambiguous(path) {
         let detail = "Servers interpret this path differently. Remove dot segments, ';', and escaped or invalid delimiters.";
-        return Err(Rejection { code: Code::RequestInvalid, detail });
+        return Err(Rejection {
+            code: Code::RequestInvalid,
+            detail,
+        });
     }
     let covers = |prefix: &String| {
         path.strip_prefix(prefix.as_str())
             .is_some_and(|rest| prefix.ends_with('/') || rest.is_empty() || rest.starts_with('/'))
     };
-    grants.iter().position(|grant| is_own(grant) && grant.prefixes.iter().any(covers)).ok_or(Rejection {
-        code: Code::Forbidden,
-        detail: "No subscription of the caller covers this path. See `dujiang api subscribe`.",
-    })
+    grants
+        .iter()
+        .position(|grant| is_own(grant) && grant.prefixes.iter().any(covers))
+        .ok_or(Rejection {
+            code: Code::Forbidden,
+            detail: "No subscription of the caller covers this path. See `dujiang api subscribe`.",
+        })
 }
 
 /// Whether decoding or normalizing the path could change its segments.
 fn is_ambiguous(path: &str) -> bool {
     let is_bad_escape = |rest: &str| {
-        let digits = rest.get(..2).filter(|digits| digits.bytes().all(|byte| byte.is_ascii_hexdigit()));
-        digits.and_then(|it| u8::from_str_radix(it, 16).ok()).is_none_or(|byte| b"/\\#?%.;\0".contains(&byte))
+        let digits = rest
+            .get(..2)
+            .filter(|digits| digits.bytes().all(|byte| byte.is_ascii_hexdigit()));
+        digits
+            .and_then(|it| u8::from_str_radix(it, 16).ok())
+            .is_none_or(|byte| b"/\\#?%.;\0".contains(&byte))
     };
     path.contains(['\\', ';', '#'])
         || path.split('/').any(|segment| matches!(segment, "." | ".."))
@@ -58,18 +68,32 @@ mod tests {
 
     #[test]
     fn judges_exactly_the_path_that_the_callee_receives() {
-        let grant =
-            Grant { caller: "shop".to_owned(), prefixes: vec!["/v1/rates".to_owned()], ..Grant::default() };
+        let grant = Grant {
+            caller: "shop".to_owned(),
+            prefixes: vec!["/v1/rates".to_owned()],
+            ..Grant::default()
+        };
         let grants = [
             grant.clone(),
-            Grant { caller: "partner".to_owned(), key_sha256: Some("ab".to_owned()), ..grant },
+            Grant {
+                caller: "partner".to_owned(),
+                key_sha256: Some("ab".to_owned()),
+                ..grant
+            },
         ];
-        let verdict = |caller, path| authorize(&grants, caller, path).map_err(|rejection| rejection.code);
+        let verdict =
+            |caller, path| authorize(&grants, caller, path).map_err(|rejection| rejection.code);
         let shop = Caller::Application("shop");
         assert_eq!(verdict(shop, "/v1/rates"), Ok(0));
         assert_eq!(verdict(Caller::Key("ab"), "/v1/rates/%E5%B7%9D"), Ok(1));
-        assert_eq!(verdict(Caller::Key("shop"), "/v1/rates"), Err(Code::ApiKeyInvalid));
-        assert_eq!(verdict(Caller::Application("partner"), "/v1/rates"), Err(Code::Forbidden));
+        assert_eq!(
+            verdict(Caller::Key("shop"), "/v1/rates"),
+            Err(Code::ApiKeyInvalid)
+        );
+        assert_eq!(
+            verdict(Caller::Application("partner"), "/v1/rates"),
+            Err(Code::Forbidden)
+        );
         assert_eq!(verdict(shop, "/v1/rates-admin"), Err(Code::Forbidden));
         for tail in [
             "../admin",

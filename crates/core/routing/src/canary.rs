@@ -30,8 +30,10 @@ pub struct Customer {
 impl Customer {
     /// Reads the value of a `baggage` header.
     pub fn from_baggage(baggage: &str) -> Option<Self> {
-        let mut parts =
-            baggage.split(',').find_map(|member| member.trim().strip_prefix(BAGGAGE_KEY))?.split('.');
+        let mut parts = baggage
+            .split(',')
+            .find_map(|member| member.trim().strip_prefix(BAGGAGE_KEY))?
+            .split('.');
         Some(Self {
             slot: Slot::new(parts.next()?.parse().ok()?)?,
             cohorts: parts.map(str::to_owned).collect(),
@@ -42,7 +44,9 @@ impl Customer {
 impl fmt::Display for Customer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{BAGGAGE_KEY}{}", self.slot.get())?;
-        self.cohorts.iter().try_for_each(|application| write!(f, ".{application}"))
+        self.cohorts
+            .iter()
+            .try_for_each(|application| write!(f, ".{application}"))
     }
 }
 
@@ -58,11 +62,22 @@ impl CompiledTable {
         inherited: Option<Customer>,
         address: &[u8],
     ) -> (Customer, bool) {
-        let application = self.application_of(target).map(|index| &self.applications[index]);
+        let application = self
+            .application_of(target)
+            .map(|index| &self.applications[index]);
         let key = application.and_then(|application| application.slot(path, &header));
-        let text = |name: &str| if let HeaderText::One(value) = header(name) { Some(value) } else { None };
+        let text = |name: &str| {
+            if let HeaderText::One(value) = header(name) {
+                Some(value)
+            } else {
+                None
+            }
+        };
         let mut customer = inherited.unwrap_or_else(|| Customer {
-            slot: text(HEADER_CUSTOMER).map(slot_of).or(key).unwrap_or_else(|| slot_of(address)),
+            slot: text(HEADER_CUSTOMER)
+                .map(slot_of)
+                .or(key)
+                .unwrap_or_else(|| slot_of(address)),
             cohorts: Vec::new(),
         });
         for other in self.canaries.iter().map(|index| &self.applications[*index]) {
@@ -88,7 +103,9 @@ impl CompiledTable {
 
 fn is_member<'h>(cohort: &Cohort, header: impl Fn(&str) -> Option<&'h [u8]>) -> bool {
     let claim = |name: &str| {
-        let payload = header("authorization")?.split(|byte| *byte == b'.').nth(1)?;
+        let payload = header("authorization")?
+            .split(|byte| *byte == b'.')
+            .nth(1)?;
         let claims: Value = serde_json::from_slice(&BASE64URL_NOPAD.decode(payload).ok()?).ok()?;
         Some(claims.get(name)?.as_str()?.as_bytes().to_vec())
     };
@@ -110,12 +127,14 @@ mod tests {
     /// The application `front` has no routing key, and `shop` has one and a canary.
     fn table(percent: u8, units: &[&str], cohorts: &Value) -> CompiledTable {
         let unit = |name, slots| json!({"unit": name, "application": "shop", "epoch": 1, "home": "a", "mode": "forward", "slots": [slots]});
-        let keyed =
-            json!({"prefix": "/orders/", "key": {"in": "segment", "form": {"numeric": {"length": 6}}}});
+        let keyed = json!({"prefix": "/orders/", "key": {"in": "segment", "form": {"numeric": {"length": 6}}}});
         let canary = json!({"instances": {}, "traffic": {"window": 1, "percent": percent, "units": units, "cohorts": cohorts}});
         let table = json!({"version": 1, "mesh": {}, "units": [unit("low", "0-999"), unit("high", "1000-16383")], "applications": {
             "front": {"routes": [{"prefix": "/front"}]}, "shop": {"routes": [keyed, {"prefix": "/"}], "canary": canary}}});
-        CompiledTable::new(&serde_json::from_value(table).unwrap(), &"a".parse().unwrap())
+        CompiledTable::new(
+            &serde_json::from_value(table).unwrap(),
+            &"a".parse().unwrap(),
+        )
     }
 
     fn select(
@@ -125,9 +144,18 @@ mod tests {
         inherited: Option<Customer>,
     ) -> (Customer, bool) {
         let header = |wanted: &str| {
-            if wanted == name { HeaderText::One(value.as_bytes()) } else { HeaderText::Absent }
+            if wanted == name {
+                HeaderText::One(value.as_bytes())
+            } else {
+                HeaderText::Absent
+            }
         };
-        table.select_canary((table.target(None, path, header).unwrap(), path), header, inherited, b"address")
+        table.select_canary(
+            (table.target(None, path, header).unwrap(), path),
+            header,
+            inherited,
+            b"address",
+        )
     }
 
     #[test]
@@ -140,7 +168,12 @@ mod tests {
         };
         let (few, more) = (selected(10), selected(25));
         assert_eq!(
-            [selected(0).len(), few.len(), more.len(), selected(100).len()],
+            [
+                selected(0).len(),
+                few.len(),
+                more.len(),
+                selected(100).len()
+            ],
             [0, 1_639, 4_096, 16_384]
         );
         assert!(few.iter().all(|slot| more.binary_search(slot).is_ok()));
@@ -149,11 +182,13 @@ mod tests {
 
     #[test]
     fn selects_units_and_cohorts() {
-        let cohorts =
-            json!([{"header": "x-staff", "values": ["1"]}, {"claim": "member", "values": ["0001"]}]);
+        let cohorts = json!([{"header": "x-staff", "values": ["1"]}, {"claim": "member", "values": ["0001"]}]);
         let table = table(0, &["low"], &cohorts);
         let token = |member| {
-            format!("Bearer x.{}.x", BASE64URL_NOPAD.encode(json!({"member": member}).to_string().as_bytes()))
+            format!(
+                "Bearer x.{}.x",
+                BASE64URL_NOPAD.encode(json!({"member": member}).to_string().as_bytes())
+            )
         };
         for (path, header, expected) in [
             ("/orders/009990", ("", ""), true),
@@ -165,13 +200,21 @@ mod tests {
             ("/", ("authorization", "Bearer .\u{ff}."), false),
             ("/front", ("x-staff", "1"), false),
         ] {
-            assert_eq!(select(&table, path, header, None).1, expected, "{path} {header:?}");
+            assert_eq!(
+                select(&table, path, header, None).1,
+                expected,
+                "{path} {header:?}"
+            );
         }
     }
 
     #[test]
     fn service_call_gets_the_same_version_as_a_direct_request() {
-        let table = table(50, &[], &json!([{"header": HEADER_CUSTOMER, "values": ["1", "2", "3"]}]));
+        let table = table(
+            50,
+            &[],
+            &json!([{"header": HEADER_CUSTOMER, "values": ["1", "2", "3"]}]),
+        );
         for id in (0..100).map(|id| id.to_string()) {
             let (customer, _) = select(&table, "/front", (HEADER_CUSTOMER, &id), None);
             let inherited = Customer::from_baggage(&format!("a=b, {customer}"));

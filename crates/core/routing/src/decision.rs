@@ -101,12 +101,17 @@ impl CompiledApplication {
     fn new(table: &RoutingTable, host: &HostId, id: &AppId, route: &ApplicationRoute) -> Self {
         let others = |is_near: bool| {
             // Starting after this host spreads the load.
-            let hosts = route.instances.range(host.clone()..).chain(route.instances.range(..host.clone()));
+            let hosts = route
+                .instances
+                .range(host.clone()..)
+                .chain(route.instances.range(..host.clone()));
             let hosts = hosts.filter(move |(other, instances)| {
                 let is_same_dc = table.data_centers.get(*other) == table.data_centers.get(host);
                 *other != host && !instances.is_empty() && is_same_dc == is_near
             });
-            hosts.filter_map(|(other, _)| table.mesh.get(other).copied()).take(FALLBACKS_MAX)
+            hosts
+                .filter_map(|(other, _)| table.mesh.get(other).copied())
+                .take(FALLBACKS_MAX)
         };
         Self {
             id: id.clone(),
@@ -129,11 +134,17 @@ impl CompiledApplication {
     }
 
     fn rule(&self, path: &str) -> Option<&RouteRule> {
-        self.routes.iter().find(|rule| path.starts_with(&rule.prefix))
+        self.routes
+            .iter()
+            .find(|rule| path.starts_with(&rule.prefix))
     }
 
     /// The slot of a request's routing key, if its route has one.
-    pub(crate) fn slot<'h>(&self, path: &str, header: impl FnOnce(&str) -> HeaderText<'h>) -> Option<Slot> {
+    pub(crate) fn slot<'h>(
+        &self,
+        path: &str,
+        header: impl FnOnce(&str) -> HeaderText<'h>,
+    ) -> Option<Slot> {
         let path = path.split_once('?').map_or(path, |(path, _)| path);
         key_slot(self.rule(path)?, path, header).ok()?
     }
@@ -150,7 +161,9 @@ impl CompiledApplication {
 
     /// The limits of the route that serves a path.
     pub fn limits(&self, path: &str) -> RouteLimits {
-        self.rule(path).and_then(|rule| rule.limits).unwrap_or_default()
+        self.rule(path)
+            .and_then(|rule| rule.limits)
+            .unwrap_or_default()
     }
 }
 
@@ -195,10 +208,15 @@ impl CompiledTable {
             .map(|(id, route)| CompiledApplication::new(table, host, id, route))
             .collect();
         for route in &table.units {
-            let Some(application) = applications.iter().position(|app| app.id == route.application) else {
+            let Some(application) = applications
+                .iter()
+                .position(|app| app.id == route.application)
+            else {
                 continue; // unreachable without its application's routes
             };
-            let Ok(index) = u16::try_from(units.len()) else { break };
+            let Ok(index) = u16::try_from(units.len()) else {
+                break;
+            };
             if index == UNOWNED {
                 break; // more units than slots: the rest cannot own any
             }
@@ -206,12 +224,18 @@ impl CompiledTable {
                 Mode::Hold => Destination::Hold,
                 Mode::Forward if route.home == *host => Destination::Local,
                 Mode::Forward => match table.mesh.get(&route.home) {
-                    Some(address) => Destination::Mesh { home: route.home.clone(), address: *address },
+                    Some(address) => Destination::Mesh {
+                        home: route.home.clone(),
+                        address: *address,
+                    },
                     None => Destination::Hold,
                 },
             };
             for range in &route.slots {
-                let (first, last) = (usize::from(range.first.get()), usize::from(range.last.get()));
+                let (first, last) = (
+                    usize::from(range.first.get()),
+                    usize::from(range.last.get()),
+                );
                 for owner in &mut applications[application].slots[first..=last] {
                     if *owner == UNOWNED {
                         *owner = index;
@@ -228,29 +252,61 @@ impl CompiledTable {
             });
         }
         let mut hostnames = BTreeMap::new();
-        for (index, (application, route)) in
-            applications.iter_mut().zip(table.applications.values()).enumerate()
+        for (index, (application, route)) in applications
+            .iter_mut()
+            .zip(table.applications.values())
+            .enumerate()
         {
-            let mut own = units.iter().enumerate().filter(|(_, unit)| unit.application == index);
-            application.only_unit =
-                own.next().filter(|_| route.has_sidecars && own.next().is_none()).map(|(unit, _)| unit);
-            hostnames.extend(route.hostnames.iter().map(|name| (name.clone(), (index, false))));
-            hostnames.extend(route.api_hostnames.iter().map(|name| (name.clone(), (index, true))));
+            let mut own = units
+                .iter()
+                .enumerate()
+                .filter(|(_, unit)| unit.application == index);
+            application.only_unit = own
+                .next()
+                .filter(|_| route.has_sidecars && own.next().is_none())
+                .map(|(unit, _)| unit);
+            hostnames.extend(
+                route
+                    .hostnames
+                    .iter()
+                    .map(|name| (name.clone(), (index, false))),
+            );
+            hostnames.extend(
+                route
+                    .api_hostnames
+                    .iter()
+                    .map(|name| (name.clone(), (index, true))),
+            );
         }
         let (backends, revoked) = (table.backends.clone(), table.revoked.clone());
-        let canaries =
-            (0..applications.len()).filter(|index| applications[*index].canary.is_some()).collect();
-        Self { version: table.version, units, applications, backends, canaries, revoked, hostnames }
+        let canaries = (0..applications.len())
+            .filter(|index| applications[*index].canary.is_some())
+            .collect();
+        Self {
+            version: table.version,
+            units,
+            applications,
+            backends,
+            canaries,
+            revoked,
+            hostnames,
+        }
     }
 
     /// The index of the application with this name.
     pub fn application(&self, name: &str) -> Option<usize> {
-        self.applications.binary_search_by(|application| application.id.as_str().cmp(name)).ok()
+        self.applications
+            .binary_search_by(|application| application.id.as_str().cmp(name))
+            .ok()
     }
 
     /// The index of the application that owns the value of a `Host` header, and whether it requires an API key there.
     pub fn owner(&self, host: &str) -> Option<(usize, bool)> {
-        let name = host.split(':').next().unwrap_or_default().trim_end_matches('.');
+        let name = host
+            .split(':')
+            .next()
+            .unwrap_or_default()
+            .trim_end_matches('.');
         if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
             return self.hostnames.get(&name.to_ascii_lowercase()).copied();
         }
@@ -260,13 +316,24 @@ impl CompiledTable {
     /// The units of an application, for its sidecars.
     pub fn assignments(&self, name: &str) -> UnitAssignments {
         let application = self.application(name);
-        let units = self.units.iter().filter(|unit| Some(unit.application) == application).map(|it| {
-            (
-                it.unit.clone(),
-                UnitAssignment { epoch: it.epoch, is_local: it.is_local, database: it.database.clone() },
-            )
-        });
-        UnitAssignments { version: self.version, units: units.collect() }
+        let units = self
+            .units
+            .iter()
+            .filter(|unit| Some(unit.application) == application)
+            .map(|it| {
+                (
+                    it.unit.clone(),
+                    UnitAssignment {
+                        epoch: it.epoch,
+                        is_local: it.is_local,
+                        database: it.database.clone(),
+                    },
+                )
+            });
+        UnitAssignments {
+            version: self.version,
+            units: units.collect(),
+        }
     }
 
     /// Routes a request by its path, which may include a query, and its headers.
@@ -320,14 +387,21 @@ impl CompiledTable {
         if let Some(owner) = owner {
             return Some((owner, self.applications[owner].rule(path)?));
         }
-        let public = self.applications.iter().enumerate().filter(|(_, application)| !application.is_private);
-        let rules = public.filter_map(|(index, application)| Some((index, application.rule(path)?)));
+        let public = self
+            .applications
+            .iter()
+            .enumerate()
+            .filter(|(_, application)| !application.is_private);
+        let rules =
+            public.filter_map(|(index, application)| Some((index, application.rule(path)?)));
         rules.rev().max_by_key(|(_, rule)| rule.prefix.len())
     }
 
     /// The index of the backend that an application replaces.
     pub fn legacy_backend(&self, application: &AppId) -> Option<usize> {
-        self.backends.iter().position(|backend| backend.legacy_of.as_ref() == Some(application))
+        self.backends
+            .iter()
+            .position(|backend| backend.legacy_of.as_ref() == Some(application))
     }
 
     /// The backend with the longest matching prefix.
@@ -356,7 +430,12 @@ impl CompiledTable {
 }
 
 fn alias_range(rule: &RouteRule, path: &str) -> Option<Range<usize>> {
-    let (true, KeySource::Segment { form: KeyForm::Numeric { length, .. } }) = (rule.aliases, &rule.key)
+    let (
+        true,
+        KeySource::Segment {
+            form: KeyForm::Numeric { length, .. },
+        },
+    ) = (rule.aliases, &rule.key)
     else {
         return None;
     };
@@ -378,7 +457,12 @@ fn key_slot<'h>(
         KeySource::Segment { form } => (*form, segment_key(&path[rule.prefix.len()..])?),
         KeySource::Header { name, form } => (*form, header_key(header(name))?),
     };
-    slot_of_key(form, &key).map(Some).map_err(|detail| Rejection { code: Code::RoutingKeyInvalid, detail })
+    slot_of_key(form, &key)
+        .map(Some)
+        .map_err(|detail| Rejection {
+            code: Code::RoutingKeyInvalid,
+            detail,
+        })
 }
 
 /// True if a segment is `.` or `..`, also percent-encoded: gateway and application could resolve it differently.
@@ -396,12 +480,16 @@ fn has_dot_segment(path: &str) -> bool {
         count == 1 || count == 2
     };
     // Only a path with "/." or "/%" can have one; most have neither.
-    path.as_bytes().windows(2).any(|pair| pair[0] == b'/' && (pair[1] == b'.' || pair[1] == b'%'))
+    path.as_bytes()
+        .windows(2)
+        .any(|pair| pair[0] == b'/' && (pair[1] == b'.' || pair[1] == b'%'))
         && path.split('/').any(dots)
 }
 
-const KEY_MISSING: Rejection =
-    Rejection { code: Code::RoutingKeyMissing, detail: "The routing key is missing or empty." };
+const KEY_MISSING: Rejection = Rejection {
+    code: Code::RoutingKeyMissing,
+    detail: "The routing key is missing or empty.",
+};
 
 fn segment_key(rest: &str) -> Result<Cow<'_, str>, Rejection> {
     let segment = rest.split('/').next().unwrap_or_default();
@@ -420,10 +508,14 @@ fn segment_key(rest: &str) -> Result<Cow<'_, str>, Rejection> {
 fn header_key(text: HeaderText<'_>) -> Result<Cow<'_, str>, Rejection> {
     match text {
         HeaderText::Absent | HeaderText::One(b"") => Err(KEY_MISSING),
-        HeaderText::One(value) => std::str::from_utf8(value).map(Cow::Borrowed).map_err(|_| Rejection {
-            code: Code::RequestInvalid,
-            detail: "The routing key header is not valid UTF-8.",
-        }),
+        HeaderText::One(value) => {
+            std::str::from_utf8(value)
+                .map(Cow::Borrowed)
+                .map_err(|_| Rejection {
+                    code: Code::RequestInvalid,
+                    detail: "The routing key header is not valid UTF-8.",
+                })
+        }
         HeaderText::Many => Err(Rejection {
             code: Code::RequestInvalid,
             detail: "The routing key header occurs more than once.",

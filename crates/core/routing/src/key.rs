@@ -16,7 +16,13 @@ pub fn slot_of(key: &[u8]) -> Slot {
 
 /// The slot of a key in the form that its application declares. The error is an explanation for the client.
 pub fn slot_of_key(form: KeyForm, key: &str) -> Result<Slot, &'static str> {
-    let KeyForm::Numeric { length, check_digit } = form else { return Ok(slot_of(key.as_bytes())) };
+    let KeyForm::Numeric {
+        length,
+        check_digit,
+    } = form
+    else {
+        return Ok(slot_of(key.as_bytes()));
+    };
     if key.len() != usize::from(length) || !key.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err("The routing key is not a number of the required length.");
     }
@@ -28,7 +34,9 @@ pub fn slot_of_key(form: KeyForm, key: &str) -> Result<Slot, &'static str> {
     if !is_valid {
         return Err("The check digit of the routing key is wrong. Was it mistyped?");
     }
-    let slot = key.get(..SLOT_DIGITS).and_then(|digits| Slot::new(digits.parse().ok()?));
+    let slot = key
+        .get(..SLOT_DIGITS)
+        .and_then(|digits| Slot::new(digits.parse().ok()?));
     slot.ok_or("The first five digits of the routing key are not a slot.")
 }
 
@@ -47,8 +55,10 @@ pub(crate) mod tests {
 
     use super::*;
 
-    pub(crate) const NUMERIC: KeyForm =
-        KeyForm::Numeric { length: 18, check_digit: Some(CheckDigit::Iso7064Mod11_10) };
+    pub(crate) const NUMERIC: KeyForm = KeyForm::Numeric {
+        length: 18,
+        check_digit: Some(CheckDigit::Iso7064Mod11_10),
+    };
 
     pub(crate) fn numeric_key(slot: u32, serial: u32) -> String {
         let body = format!("{slot:05}{serial:012}");
@@ -69,9 +79,14 @@ pub(crate) mod tests {
 
     #[test]
     fn rejects_malformed_numeric_keys() {
-        let unchecked = KeyForm::Numeric { length: 6, check_digit: None };
+        let unchecked = KeyForm::Numeric {
+            length: 6,
+            check_digit: None,
+        };
         assert_eq!(slot_of_key(unchecked, "163830").unwrap().get(), 16_383);
-        for key in ["", "00001", "0000001", "+00001", "00000x", "0000é", "163840", "999990"] {
+        for key in [
+            "", "00001", "0000001", "+00001", "00000x", "0000é", "163840", "999990",
+        ] {
             assert!(slot_of_key(unchecked, key).is_err(), "{key}");
         }
     }

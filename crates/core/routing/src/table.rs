@@ -145,20 +145,43 @@ pub struct RoutingPatch {
 impl RoutingTable {
     /// The patch that turns this table into `next`; `None` unless only the routes of units differ.
     pub fn diff(&self, next: &Self) -> Option<RoutingPatch> {
-        let Self { version, units, mesh, data_centers, applications, revoked, backends, dns } = next;
-        let has_same_shape = (units.len(), mesh, data_centers, applications, revoked, backends, dns)
-            == (
-                self.units.len(),
-                &self.mesh,
-                &self.data_centers,
-                &self.applications,
-                &self.revoked,
-                &self.backends,
-                &self.dns,
-            );
-        let changed = units.iter().enumerate().filter(|(index, unit)| self.units.get(*index) != Some(unit));
+        let Self {
+            version,
+            units,
+            mesh,
+            data_centers,
+            applications,
+            revoked,
+            backends,
+            dns,
+        } = next;
+        let has_same_shape = (
+            units.len(),
+            mesh,
+            data_centers,
+            applications,
+            revoked,
+            backends,
+            dns,
+        ) == (
+            self.units.len(),
+            &self.mesh,
+            &self.data_centers,
+            &self.applications,
+            &self.revoked,
+            &self.backends,
+            &self.dns,
+        );
+        let changed = units
+            .iter()
+            .enumerate()
+            .filter(|(index, unit)| self.units.get(*index) != Some(unit));
         let units = changed.map(|(index, unit)| (index, unit.clone()));
-        has_same_shape.then(|| RoutingPatch { base: self.version, version: *version, units: units.collect() })
+        has_same_shape.then(|| RoutingPatch {
+            base: self.version,
+            version: *version,
+            units: units.collect(),
+        })
     }
 
     /// Applies a patch; `None` if it was made for another table.
@@ -166,11 +189,16 @@ impl RoutingTable {
         for (index, unit) in patch.units {
             *self.units.get_mut(index)? = unit;
         }
-        (self.version == patch.base).then_some(Self { version: patch.version, ..self })
+        (self.version == patch.base).then_some(Self {
+            version: patch.version,
+            ..self
+        })
     }
 
     /// The route of the unit that owns the slot.
     pub fn unit_of(&self, slot: Slot) -> Option<&UnitRoute> {
-        self.units.iter().find(|unit| unit.slots.iter().any(|range| range.contains(slot)))
+        self.units
+            .iter()
+            .find(|unit| unit.slots.iter().any(|range| range.contains(slot)))
     }
 }

@@ -160,11 +160,17 @@ pub struct Step {
 }
 
 fn act(action: Action, reason: impl Into<String>) -> Step {
-    Step { action: Some(action), reason: reason.into() }
+    Step {
+        action: Some(action),
+        reason: reason.into(),
+    }
 }
 
 fn wait(reason: impl Into<String>) -> Step {
-    Step { action: None, reason: reason.into() }
+    Step {
+        action: None,
+        reason: reason.into(),
+    }
 }
 
 /// Inputs of [`next`].
@@ -187,11 +193,13 @@ pub struct AgentView<'a> {
 impl AgentView<'_> {
     /// The record, unless its epoch is lower than one already acted on.
     fn current(&self) -> Option<&Unit> {
-        self.unit.filter(|unit| unit.status.epoch >= self.local.epoch_seen)
+        self.unit
+            .filter(|unit| unit.status.epoch >= self.local.epoch_seen)
     }
 
     fn leased(&self, epoch: Epoch) -> bool {
-        self.lease.is_some_and(|lease| lease.covers(epoch, self.now_ms))
+        self.lease
+            .is_some_and(|lease| lease.covers(epoch, self.now_ms))
     }
 }
 
@@ -204,7 +212,10 @@ pub fn next(view: &AgentView) -> Step {
     if let Process::Primary { epoch, .. } = local.process
         && !view.leased(epoch)
     {
-        return act(Action::StopNow, format!("the lease of epoch {epoch} has expired"));
+        return act(
+            Action::StopNow,
+            format!("the lease of epoch {epoch} has expired"),
+        );
     }
     let Some(unit) = view.current() else {
         return wait("waiting for a current unit record");
@@ -213,7 +224,10 @@ pub fn next(view: &AgentView) -> Step {
     if let Process::Primary { epoch, .. } = local.process
         && (epoch != status.epoch || status.home != *view.dc)
     {
-        return act(Action::StopNow, format!("the home of epoch {} is {}", status.epoch, status.home));
+        return act(
+            Action::StopNow,
+            format!("the home of epoch {} is {}", status.epoch, status.home),
+        );
     }
     if let Some(work) = local.busy {
         return wait(format!("{work} in progress"));
@@ -238,7 +252,11 @@ pub fn next(view: &AgentView) -> Step {
         Phase::Electing => join_election(local),
         Phase::Sealing { .. } => wait("waiting for the home to be sealed"),
         Phase::Initializing | Phase::Serving | Phase::Holding { .. } | Phase::Promoting { .. } => {
-            follow(local, &status.home, matches!(status.phase, Phase::Serving | Phase::Holding { .. }))
+            follow(
+                local,
+                &status.home,
+                matches!(status.phase, Phase::Serving | Phase::Holding { .. }),
+            )
         }
     }
 }
@@ -250,23 +268,47 @@ fn repair(dc: &DcId, unit: &Unit, local: &LocalState) -> Option<Step> {
     if let Some(request) = rebuild::pending(unit, dc, health)
         && rebuild::irreplaceable(unit, dc, health).is_none()
     {
-        let action = Action::Rebuild { from: home.clone(), request: Some(request.requested_at) };
+        let action = Action::Rebuild {
+            from: home.clone(),
+            request: Some(request.requested_at),
+        };
         return Some(act(action, "an operator requested a rebuild"));
     }
     if let Some(cause) = &health.damage {
         let reason = format!("damaged: {cause}");
         if rebuild::automatic_blocker(unit, dc, health).is_none() {
-            return Some(act(Action::Rebuild { from: home.clone(), request: None }, reason));
+            return Some(act(
+                Action::Rebuild {
+                    from: home.clone(),
+                    request: None,
+                },
+                reason,
+            ));
         }
         // An init or a clone would delete these files.
         if local.data == Data::Broken && matches!(local.process, Process::Stopped { .. }) {
             return Some(wait(reason));
         }
     }
-    let Process::Standby { upstream, streaming, .. } = &local.process else { return None };
-    let steady = unit.status.phase == Phase::Serving && *streaming && upstream.as_ref() == Some(home);
-    let held = health.replay.is_some_and(|replay| replay.mode != ReplayMode::Running);
-    (held && !steady).then(|| act(Action::ResumeReplay, "promotion and reconnection need WAL replay"))
+    let Process::Standby {
+        upstream,
+        streaming,
+        ..
+    } = &local.process
+    else {
+        return None;
+    };
+    let steady =
+        unit.status.phase == Phase::Serving && *streaming && upstream.as_ref() == Some(home);
+    let held = health
+        .replay
+        .is_some_and(|replay| replay.mode != ReplayMode::Running);
+    (held && !steady).then(|| {
+        act(
+            Action::ResumeReplay,
+            "promotion and reconnection need WAL replay",
+        )
+    })
 }
 
 /// Brings the home of an initializing or promoting unit to an open primary, at most once per epoch.
@@ -277,18 +319,32 @@ fn become_primary(view: &AgentView, unit: &Unit) -> Step {
         return stay_primary(unit, local);
     }
     if local.primary_epoch >= Some(epoch) {
-        return wait(format!("already promoted in epoch {epoch}; an epoch's primary runs once"));
+        return wait(format!(
+            "already promoted in epoch {epoch}; an epoch's primary runs once"
+        ));
     }
     match (&local.process, local.data) {
         (Process::Stopped { .. }, Data::Absent | Data::Broken)
             if unit.status.phase == Phase::Initializing && unit.status.activation.is_none() =>
         {
-            act(Action::Init, "the unit is initializing and has no database yet")
+            act(
+                Action::Init,
+                "the unit is initializing and has no database yet",
+            )
         }
-        (Process::Stopped { .. }, Data::Absent | Data::Broken) => wait("there is no data to promote"),
+        (Process::Stopped { .. }, Data::Absent | Data::Broken) => {
+            wait("there is no data to promote")
+        }
         (Process::Stopped { .. }, Data::Present) => act(Action::Start, "starting for promotion"),
         (Process::Starting, _) => wait("starting"),
-        (Process::Standby { upstream, receiving, .. }, _) => {
+        (
+            Process::Standby {
+                upstream,
+                receiving,
+                ..
+            },
+            _,
+        ) => {
             let Some(set) = unit.status.desired_set() else {
                 return wait("no sync set is recorded for this epoch");
             };
@@ -296,11 +352,21 @@ fn become_primary(view: &AgentView, unit: &Unit) -> Step {
             if upstream.is_some() || *receiving {
                 act(Action::Detach, "WAL streaming must stop before promotion")
             } else if promised_ms > 0 && unit.status.phase != Phase::Initializing {
-                wait(format!("the promise to the former home expires in {promised_ms} ms"))
+                wait(format!(
+                    "the promise to the former home expires in {promised_ms} ms"
+                ))
             } else if view.leased(epoch) {
-                act(Action::Promote { epoch, set: set.clone() }, unit.status.reason.clone())
+                act(
+                    Action::Promote {
+                        epoch,
+                        set: set.clone(),
+                    },
+                    unit.status.reason.clone(),
+                )
             } else {
-                wait(format!("a lease for epoch {epoch} is needed before the promotion"))
+                wait(format!(
+                    "a lease for epoch {epoch} is needed before the promotion"
+                ))
             }
         }
         (Process::Primary { .. }, _) => unreachable!("handled above"),
@@ -309,7 +375,13 @@ fn become_primary(view: &AgentView, unit: &Unit) -> Step {
 
 /// Reconciles a running primary's sync set, and admits clients once it is confirmed.
 fn stay_primary(unit: &Unit, local: &LocalState) -> Step {
-    let Process::Primary { open, applied, confirmed, .. } = &local.process else {
+    let Process::Primary {
+        open,
+        applied,
+        confirmed,
+        ..
+    } = &local.process
+    else {
         return wait(
             "the primary of this epoch is not running; an epoch's primary runs once, so an election follows",
         );
@@ -318,12 +390,22 @@ fn stay_primary(unit: &Unit, local: &LocalState) -> Step {
         return wait("no sync set is recorded for this epoch");
     };
     if applied.as_ref() != Some(wanted) {
-        return act(Action::SetSync { set: wanted.clone() }, "the recorded sync set has changed");
+        return act(
+            Action::SetSync {
+                set: wanted.clone(),
+            },
+            "the recorded sync set has changed",
+        );
     }
     let can_acknowledge = wanted.members.len() >= usize::from(wanted.required_acks);
     if confirmed.as_ref() != Some(wanted) {
         if can_acknowledge {
-            return act(Action::SetSync { set: wanted.clone() }, "the sync set is not confirmed yet");
+            return act(
+                Action::SetSync {
+                    set: wanted.clone(),
+                },
+                "the sync set is not confirmed yet",
+            );
         }
         if unit.status.phase == Phase::Initializing {
             return wait("waiting for the first standby");
@@ -340,9 +422,14 @@ fn stay_primary(unit: &Unit, local: &LocalState) -> Step {
 fn join_election(local: &LocalState) -> Step {
     match (&local.process, local.data) {
         (Process::Primary { .. }, _) => act(Action::StopNow, "election in progress"),
-        (Process::Standby { upstream, receiving, .. }, _) if upstream.is_some() || *receiving => {
-            act(Action::Detach, "election in progress")
-        }
+        (
+            Process::Standby {
+                upstream,
+                receiving,
+                ..
+            },
+            _,
+        ) if upstream.is_some() || *receiving => act(Action::Detach, "election in progress"),
         (Process::Standby { position: None, .. }, _) => wait("replaying local WAL"),
         (Process::Standby { .. }, _) => wait("detached for the election"),
         (Process::Stopped { .. }, Data::Present) => act(Action::Start, "starting for the election"),
@@ -360,25 +447,41 @@ fn follow(local: &LocalState, home: &DcId, settled: bool) -> Step {
     let from = || home.clone();
     match (&local.process, local.data) {
         (Process::Primary { .. }, _) => act(Action::StopNow, format!("the unit's home is {home}")),
-        (Process::Stopped { .. }, Data::Absent) => act(Action::Clone { from: from() }, "no data yet"),
-        (Process::Stopped { .. }, Data::Broken) => {
-            act(Action::Clone { from: from() }, "the data directory is incomplete")
+        (Process::Stopped { .. }, Data::Absent) => {
+            act(Action::Clone { from: from() }, "no data yet")
         }
-        (_, Data::Present) if local.diverged && settled => {
-            act(Action::Rewind { from: from() }, format!("WAL has diverged from {home}"))
-        }
+        (Process::Stopped { .. }, Data::Broken) => act(
+            Action::Clone { from: from() },
+            "the data directory is incomplete",
+        ),
+        (_, Data::Present) if local.diverged && settled => act(
+            Action::Rewind { from: from() },
+            format!("WAL has diverged from {home}"),
+        ),
         (_, Data::Present) if local.diverged => {
-            let reason = format!("WAL has diverged from {home}, which has no other confirmed copy yet");
+            let reason =
+                format!("WAL has diverged from {home}, which has no other confirmed copy yet");
             act(Action::Clone { from: from() }, reason)
         }
-        (_, Data::Present) if local.wal_removed => {
-            act(Action::Clone { from: from() }, format!("{home} has removed the required WAL"))
-        }
+        (_, Data::Present) if local.wal_removed => act(
+            Action::Clone { from: from() },
+            format!("{home} has removed the required WAL"),
+        ),
         (Process::Stopped { .. }, Data::Present) => act(Action::Start, "starting as a standby"),
         (Process::Starting, _) => wait("starting"),
-        (Process::Standby { upstream, streaming, .. }, _) => {
+        (
+            Process::Standby {
+                upstream,
+                streaming,
+                ..
+            },
+            _,
+        ) => {
             if upstream.as_ref() != Some(home) {
-                act(Action::Follow { from: from() }, format!("the unit's home is {home}"))
+                act(
+                    Action::Follow { from: from() },
+                    format!("the unit's home is {home}"),
+                )
             } else if *streaming {
                 wait("following")
             } else {
@@ -396,11 +499,22 @@ pub fn renewal(view: &AgentView) -> Option<Epoch> {
     }
     let epoch = unit.status.epoch;
     if view.local.busy == Some(PROMOTE) {
-        return Some(epoch)
-            .filter(|_| matches!(unit.status.phase, Phase::Initializing | Phase::Promoting { .. }));
+        return Some(epoch).filter(|_| {
+            matches!(
+                unit.status.phase,
+                Phase::Initializing | Phase::Promoting { .. }
+            )
+        });
     }
     match (&view.local.process, &unit.status.phase) {
-        (Process::Primary { epoch: own, healthy, .. }, _) => (*own == epoch && *healthy).then_some(epoch),
+        (
+            Process::Primary {
+                epoch: own,
+                healthy,
+                ..
+            },
+            _,
+        ) => (*own == epoch && *healthy).then_some(epoch),
         (Process::Standby { .. }, Phase::Initializing | Phase::Promoting { .. }) => {
             (view.local.primary_epoch < Some(epoch)).then_some(epoch)
         }
@@ -413,29 +527,46 @@ pub fn required_promisers(view: &AgentView) -> Option<BTreeSet<DcId>> {
     let unit = view.current()?;
     let serves = matches!(unit.status.phase, Phase::Serving | Phase::Holding { .. });
     let healthy = matches!(view.local.process, Process::Primary { epoch, healthy: true, .. } if epoch == unit.status.epoch);
-    let others = unit.spec.replicas.iter().filter(|dc| *dc != view.dc).cloned();
-    let would_extend = view.lease.is_none_or(|lease| lease.until_ms <= view.now_ms + PROMISE_MS);
+    let others = unit
+        .spec
+        .replicas
+        .iter()
+        .filter(|dc| *dc != view.dc)
+        .cloned();
+    let would_extend = view
+        .lease
+        .is_none_or(|lease| lease.until_ms <= view.now_ms + PROMISE_MS);
     (serves && healthy && would_extend).then(|| others.collect())
 }
 
 /// Builds the replica's report for the control plane.
 pub fn report(view: &AgentView, reason: &str) -> ReplicaReport {
     let local = view.local;
-    let acted_on = view.current().filter(|unit| unit.status.epoch == local.epoch_seen);
+    let acted_on = view
+        .current()
+        .filter(|unit| unit.status.epoch == local.epoch_seen);
     let data = match local.data {
-        Data::Present => DataState::Present { primary_epoch: local.primary_epoch },
+        Data::Present => DataState::Present {
+            primary_epoch: local.primary_epoch,
+        },
         Data::Absent | Data::Broken => DataState::Absent,
     };
     let (state, position, replayed) = state_of(local);
     let damaged = view.current().filter(|_| local.health.damage.is_some());
     let remedy = damaged.and_then(|unit| rebuild::automatic_blocker(unit, view.dc, &local.health));
     let lease_expired = matches!(state, ReplicaState::Stopped { .. })
-        && view.lease.is_some_and(|lease| lease.until_ms <= view.now_ms);
+        && view
+            .lease
+            .is_some_and(|lease| lease.until_ms <= view.now_ms);
     ReplicaReport {
         revision: acted_on.map_or(Revision(0), |unit| unit.metadata.revision),
         epoch_seen: local.epoch_seen,
         data,
-        health: ReplicaHealth { remedy, lease_expired, ..local.health.clone() },
+        health: ReplicaHealth {
+            remedy,
+            lease_expired,
+            ..local.health.clone()
+        },
         state,
         position,
         replayed,
@@ -452,15 +583,37 @@ fn state_of(local: &LocalState) -> (ReplicaState, Option<Position>, Option<Lsn>)
         return (ReplicaState::Starting, None, None);
     }
     if let Some(work) = local.busy {
-        return (ReplicaState::Preparing { task: work.to_owned() }, None, None);
+        return (
+            ReplicaState::Preparing {
+                task: work.to_owned(),
+            },
+            None,
+            None,
+        );
     }
     match &local.process {
         Process::Stopped { sealed } => (ReplicaState::Stopped { sealed: *sealed }, None, None),
         Process::Starting => (ReplicaState::Starting, None, None),
-        Process::Standby { upstream: None, receiving: false, position, replayed, .. } => {
-            (ReplicaState::Detached { epoch: local.epoch_seen }, *position, *replayed)
-        }
-        Process::Standby { upstream: Some(from), streaming, position, replayed, .. } => {
+        Process::Standby {
+            upstream: None,
+            receiving: false,
+            position,
+            replayed,
+            ..
+        } => (
+            ReplicaState::Detached {
+                epoch: local.epoch_seen,
+            },
+            *position,
+            *replayed,
+        ),
+        Process::Standby {
+            upstream: Some(from),
+            streaming,
+            position,
+            replayed,
+            ..
+        } => {
             let state = ReplicaState::Following {
                 from: from.clone(),
                 epoch: local.epoch_seen,
@@ -470,7 +623,14 @@ fn state_of(local: &LocalState) -> (ReplicaState, Option<Position>, Option<Lsn>)
         }
         // The upstream is cleared but the WAL receiver still runs: neither following nor detached.
         Process::Standby { replayed, .. } => (ReplicaState::Starting, None, *replayed),
-        Process::Primary { epoch, open, confirmed, standbys, position, .. } => {
+        Process::Primary {
+            epoch,
+            open,
+            confirmed,
+            standbys,
+            position,
+            ..
+        } => {
             let state = ReplicaState::Primary {
                 epoch: *epoch,
                 open: *open,

@@ -32,8 +32,12 @@ const ENVIRONMENTAL: [&str; 16] = [
 ];
 
 /// Log messages of a server that ended through its own fault rather than by a signal from outside.
-const CRASHES: [&str; 4] =
-    ["PANIC:", "exited with exit code 1", "terminated by signal 11", "terminated by signal 7"];
+const CRASHES: [&str; 4] = [
+    "PANIC:",
+    "exited with exit code 1",
+    "terminated by signal 11",
+    "terminated by signal 7",
+];
 
 /// True if a standby's log shows that it crashed.
 pub fn is_crash(log: &str) -> bool {
@@ -46,7 +50,9 @@ pub fn is_corruption(sqlstate: &str, message: &str) -> bool {
     // An I/O error; or a truncated catalog, in which the agent's role, database, table, column or function is not found.
     let codes = ["58030", "28P01", "3D000", "42P01", "42703", "42883"];
     let files = ["could not open file", "is not a valid data directory"];
-    sqlstate.starts_with("XX") || codes.contains(&sqlstate) || files.iter().any(|text| message.contains(text))
+    sqlstate.starts_with("XX")
+        || codes.contains(&sqlstate)
+        || files.iter().any(|text| message.contains(text))
 }
 
 /// True if `position` is certainly the end of a record. PostgreSQL flushes and sends partial records only as whole pages.
@@ -68,7 +74,10 @@ pub struct Detector {
 impl Detector {
     /// A detector for a data directory known to have flushed WAL up to `flushed`.
     pub fn new(flushed: Position) -> Self {
-        Self { flushed, ..Self::default() }
+        Self {
+            flushed,
+            ..Self::default()
+        }
     }
 
     /// The end of the last WAL record known to have been flushed.
@@ -100,9 +109,12 @@ impl Detector {
     pub fn observe(&mut self, process: &mut Process, now_ms: u64) {
         let (position, detached) = match process {
             Process::Primary { position, .. } => (position, false),
-            Process::Standby { position, upstream, receiving, .. } => {
-                (position, upstream.is_none() && !*receiving)
-            }
+            Process::Standby {
+                position,
+                upstream,
+                receiving,
+                ..
+            } => (position, upstream.is_none() && !*receiving),
             Process::Stopped { .. } | Process::Starting => {
                 self.responding_since_ms = None;
                 return;
@@ -118,8 +130,10 @@ impl Detector {
                 self.flushed = end;
             }
         } else if detached {
-            self.lost_wal =
-                Some(format!("WAL is readable up to {end} but was flushed up to {}", self.flushed));
+            self.lost_wal = Some(format!(
+                "WAL is readable up to {end} but was flushed up to {}",
+                self.flushed
+            ));
             *position = None;
         }
     }
@@ -129,7 +143,10 @@ impl Detector {
         if self.failures >= FAILURES_MAX {
             Some(self.last_failure.clone())
         } else if self.checksum_failures > 0 {
-            Some(format!("data page checksum failures: {}", self.checksum_failures))
+            Some(format!(
+                "data page checksum failures: {}",
+                self.checksum_failures
+            ))
         } else {
             self.lost_wal.clone()
         }

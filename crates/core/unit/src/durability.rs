@@ -9,11 +9,18 @@ pub const FULLY_REPLICATED: &str = "FullyReplicated";
 
 /// Whether the replica in `standby` is outside the failure domain of a primary in `home`, and may therefore be in its sync
 /// set. An unknown region counts as the same one.
-pub(crate) fn may_acknowledge(spec: &UnitSpec, status: &UnitStatus, home: &DcId, standby: &DcId) -> bool {
+pub(crate) fn may_acknowledge(
+    spec: &UnitSpec,
+    status: &UnitStatus,
+    home: &DcId,
+    standby: &DcId,
+) -> bool {
     let region = |dc| status.placement.get(dc).map(|placement| &placement.region);
     match spec.failure_domain {
         FailureDomain::DataCenter => standby != home,
-        FailureDomain::Region => region(home).zip(region(standby)).is_some_and(|(own, other)| own != other),
+        FailureDomain::Region => region(home)
+            .zip(region(standby))
+            .is_some_and(|(own, other)| own != other),
     }
 }
 
@@ -22,23 +29,41 @@ pub(crate) fn may_acknowledge(spec: &UnitSpec, status: &UnitStatus, home: &DcId,
 /// result is never too optimistic.
 pub fn durability(spec: &UnitSpec, status: &UnitStatus) -> (ConditionStatus, String) {
     if spec.durability == Durability::Asynchronous {
-        return (ConditionStatus::False, "the unit replicates asynchronously".to_owned());
+        return (
+            ConditionStatus::False,
+            "the unit replicates asynchronously".to_owned(),
+        );
     }
     if let Some(interval) = status.open_unverified() {
         return (ConditionStatus::Unknown, interval.to_string());
     }
     let Some(set) = status.desired_set() else {
-        return (ConditionStatus::Unknown, "an election is in progress".to_owned());
+        return (
+            ConditionStatus::Unknown,
+            "an election is in progress".to_owned(),
+        );
     };
-    let own = status.claims.iter().filter(|claim| claim.epoch == status.epoch);
+    let own = status
+        .claims
+        .iter()
+        .filter(|claim| claim.epoch == status.epoch);
     let is_eligible = |dc: &DcId| may_acknowledge(spec, status, &status.home, dc);
-    if let Some(dc) = own.clone().flat_map(|claim| &claim.set.members).find(|dc| !is_eligible(dc)) {
-        return (ConditionStatus::False, format!("{dc} is in the sync set, but shares the primary's region"));
+    if let Some(dc) = own
+        .clone()
+        .flat_map(|claim| &claim.set.members)
+        .find(|dc| !is_eligible(dc))
+    {
+        return (
+            ConditionStatus::False,
+            format!("{dc} is in the sync set, but shares the primary's region"),
+        );
     }
     let missing: Vec<&str> = spec
         .replicas
         .iter()
-        .filter(|dc| **dc != status.home && (is_eligible(dc) || !status.placement.contains_key(*dc)))
+        .filter(|dc| {
+            **dc != status.home && (is_eligible(dc) || !status.placement.contains_key(*dc))
+        })
         .filter(|dc| own.clone().any(|claim| !claim.set.members.contains(*dc)))
         .map(DcId::as_str)
         .collect();
@@ -47,10 +72,16 @@ pub fn durability(spec: &UnitSpec, status: &UnitStatus) -> (ConditionStatus, Str
             FailureDomain::DataCenter => "all other replicas",
             FailureDomain::Region => "all replicas in other regions",
         };
-        return (ConditionStatus::True, format!("{replicas} are in the sync set"));
+        return (
+            ConditionStatus::True,
+            format!("{replicas} are in the sync set"),
+        );
     }
     let effect = effect_of(set, status);
-    (ConditionStatus::False, format!("not in the sync set: {}; {effect}", missing.join(", ")))
+    (
+        ConditionStatus::False,
+        format!("not in the sync set: {}; {effect}", missing.join(", ")),
+    )
 }
 
 fn effect_of(set: &SyncSet, status: &UnitStatus) -> &'static str {
@@ -68,9 +99,18 @@ fn effect_of(set: &SyncSet, status: &UnitStatus) -> &'static str {
 /// Sets the [`FULLY_REPLICATED`] condition. Its timestamp changes only with its state.
 pub(crate) fn set_replication_condition(spec: &UnitSpec, status: &mut UnitStatus, wall: Timestamp) {
     let (state, reason) = durability(spec, status);
-    let existing = status.conditions.iter().position(|condition| condition.kind == FULLY_REPLICATED);
-    let since =
-        existing.map(|index| status.conditions.remove(index)).filter(|existing| existing.status == state);
+    let existing = status
+        .conditions
+        .iter()
+        .position(|condition| condition.kind == FULLY_REPLICATED);
+    let since = existing
+        .map(|index| status.conditions.remove(index))
+        .filter(|existing| existing.status == state);
     let since = since.map_or(wall, |existing| existing.since);
-    status.conditions.push(Condition { kind: FULLY_REPLICATED.to_owned(), status: state, reason, since });
+    status.conditions.push(Condition {
+        kind: FULLY_REPLICATED.to_owned(),
+        status: state,
+        reason,
+        since,
+    });
 }

@@ -21,7 +21,10 @@ pub struct Detached {
 
 /// Why no promotion can be proven.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("commits of epoch {epoch} may be missing: needs {primary}, or {shortfall} more of {}", names(absent))]
+#[error(
+    "commits of epoch {epoch} may be missing: needs {primary}, or {shortfall} more of {}",
+    names(absent)
+)]
 pub struct Unproven {
     /// The claim's epoch.
     pub epoch: Epoch,
@@ -48,28 +51,46 @@ fn quorum(claim: &Claim) -> usize {
 /// The lowest WAL position proven to hold every acknowledged commit of the claim. `None` if no commit can
 /// have been acknowledged.
 fn floor(claim: &Claim, detached: &BTreeMap<DcId, Detached>) -> Result<Option<Position>, Unproven> {
-    let members = detached.iter().filter(|(dc, _)| claim.set.members.contains(*dc));
+    let members = detached
+        .iter()
+        .filter(|(dc, _)| claim.set.members.contains(*dc));
     let by_members = members.clone().map(|(_, d)| d.position).max();
     if members.count() >= quorum(claim) {
         return Ok(by_members);
     }
     // Without a quorum, a primary of that or a later epoch suffices. Taking the maximum makes the result
     // independent of iteration order.
-    let owners = detached.values().filter(|d| d.primary_epoch >= Some(claim.epoch));
+    let owners = detached
+        .values()
+        .filter(|d| d.primary_epoch >= Some(claim.epoch));
     if let Some(position) = owners.map(|d| d.position).max() {
         return Ok(Some(position));
     }
-    let present = claim.set.members.iter().filter(|dc| detached.contains_key(*dc)).count();
+    let present = claim
+        .set
+        .members
+        .iter()
+        .filter(|dc| detached.contains_key(*dc))
+        .count();
     Err(Unproven {
         epoch: claim.epoch,
         primary: claim.primary.clone(),
         shortfall: quorum(claim) - present,
-        absent: claim.set.members.iter().filter(|dc| !detached.contains_key(*dc)).cloned().collect(),
+        absent: claim
+            .set
+            .members
+            .iter()
+            .filter(|dc| !detached.contains_key(*dc))
+            .cloned()
+            .collect(),
     })
 }
 
 /// The replicas proven to hold every acknowledged commit of every claim.
-pub fn complete(claims: &[Claim], detached: &BTreeMap<DcId, Detached>) -> Result<BTreeSet<DcId>, Unproven> {
+pub fn complete(
+    claims: &[Claim],
+    detached: &BTreeMap<DcId, Detached>,
+) -> Result<BTreeSet<DcId>, Unproven> {
     let mut floors = Vec::with_capacity(claims.len());
     for claim in claims {
         floors.push((claim, floor(claim, detached)?));
@@ -79,7 +100,11 @@ pub fn complete(claims: &[Claim], detached: &BTreeMap<DcId, Detached>) -> Result
             d.primary_epoch >= Some(claim.epoch) || floor.is_none_or(|floor| d.position >= floor)
         })
     };
-    Ok(detached.iter().filter(|(_, d)| holds_all(d)).map(|(dc, _)| dc.clone()).collect())
+    Ok(detached
+        .iter()
+        .filter(|(_, d)| holds_all(d))
+        .map(|(dc, _)| dc.clone())
+        .collect())
 }
 
 /// Chooses among complete, reachable replicas: the current home, else the highest WAL position, else one in the
@@ -94,12 +119,19 @@ pub fn winner(
     is_in_home_region: impl Fn(&DcId) -> bool,
 ) -> Result<Option<DcId>, Unproven> {
     let complete = complete(claims, detached)?;
-    let candidates: Vec<&DcId> = complete.iter().filter(|dc| reachable.contains(*dc)).collect();
+    let candidates: Vec<&DcId> = complete
+        .iter()
+        .filter(|dc| reachable.contains(*dc))
+        .collect();
     if candidates.contains(&home) {
         return Ok(Some(home.clone()));
     }
     // max_by_key takes the last of equals; reversed, the first by name.
-    Ok(candidates.into_iter().rev().max_by_key(|dc| (detached[*dc].position, is_in_home_region(dc))).cloned())
+    Ok(candidates
+        .into_iter()
+        .rev()
+        .max_by_key(|dc| (detached[*dc].position, is_in_home_region(dc)))
+        .cloned())
 }
 
 #[cfg(test)]
@@ -115,12 +147,22 @@ mod tests {
 
     fn claim(epoch: u64, primary: &str, members: &[&str], need: u8) -> Claim {
         let members = members.iter().map(|m| dc(m)).collect();
-        Claim { epoch: Epoch(epoch), primary: dc(primary), set: SyncSet { members, required_acks: need } }
+        Claim {
+            epoch: Epoch(epoch),
+            primary: dc(primary),
+            set: SyncSet {
+                members,
+                required_acks: need,
+            },
+        }
     }
 
     fn at(timeline: u32, flushed: u64, primary_epoch: Option<u64>) -> Detached {
         Detached {
-            position: Position { timeline, flushed: Lsn(flushed) },
+            position: Position {
+                timeline,
+                flushed: Lsn(flushed),
+            },
             primary_epoch: primary_epoch.map(Epoch),
         }
     }
@@ -130,10 +172,17 @@ mod tests {
     }
 
     fn names_of(result: Result<BTreeSet<DcId>, Unproven>) -> Option<String> {
-        result.ok().map(|set| set.iter().map(DcId::as_str).collect::<Vec<_>>().join(" "))
+        result
+            .ok()
+            .map(|set| set.iter().map(DcId::as_str).collect::<Vec<_>>().join(" "))
     }
 
-    type Case<'a> = (&'a str, Vec<Claim>, Vec<(&'a str, Detached)>, Option<&'a str>);
+    type Case<'a> = (
+        &'a str,
+        Vec<Claim>,
+        Vec<(&'a str, Detached)>,
+        Option<&'a str>,
+    );
 
     #[test]
     fn proves_claims_by_quorum() {
@@ -161,16 +210,26 @@ mod tests {
                 vec![("a", at(1, 999, Some(1))), ("c", at(2, 50, None))], Some("c")),
         ];
         for (case, claims, reports, expected) in cases {
-            assert_eq!(names_of(complete(claims, &replicas(reports))).as_deref(), *expected, "{case}");
+            assert_eq!(
+                names_of(complete(claims, &replicas(reports))).as_deref(),
+                *expected,
+                "{case}"
+            );
         }
     }
 
     #[test]
     fn prefers_home_among_reachable() {
         let claims = [claim(1, "a", &["b", "c"], 1)];
-        let reports = replicas(&[("a", at(1, 90, Some(1))), ("b", at(1, 90, None)), ("c", at(1, 90, None))]);
+        let reports = replicas(&[
+            ("a", at(1, 90, Some(1))),
+            ("b", at(1, 90, None)),
+            ("c", at(1, 90, None)),
+        ]);
         let reachable = |names: &[&str]| names.iter().map(|n| dc(n)).collect::<BTreeSet<_>>();
-        let win = |names: &[&str]| winner(&claims, &reports, &reachable(names), &dc("a"), |_| false).unwrap();
+        let win = |names: &[&str]| {
+            winner(&claims, &reports, &reachable(names), &dc("a"), |_| false).unwrap()
+        };
         assert_eq!(win(&["a", "b", "c"]), Some(dc("a")));
         assert_eq!(win(&["b", "c"]), Some(dc("b")));
         assert_eq!(win(&[]), None);

@@ -62,7 +62,11 @@ pub struct PreviousLeader {
 impl PreviousLeader {
     /// The latest time at which `home` may have been granted a lease.
     pub fn granted_ms(&self, home: &DcId) -> u64 {
-        if home.as_str() == self.server { self.heartbeat_ms } else { self.led_ms }
+        if home.as_str() == self.server {
+            self.heartbeat_ms
+        } else {
+            self.led_ms
+        }
     }
 }
 
@@ -83,12 +87,20 @@ struct Term {
 impl Leadership {
     /// A single server, which leads permanently under term 0 and needs no fencing.
     pub fn standalone() -> Self {
-        Self { observed: None, term: Some(Term { revision: Revision(0), until_ms: u64::MAX }) }
+        Self {
+            observed: None,
+            term: Some(Term {
+                revision: Revision(0),
+                until_ms: u64::MAX,
+            }),
+        }
     }
 
     /// The term, if this server leads now.
     pub fn leads(&self, now_ms: u64) -> Option<Revision> {
-        self.term.filter(|term| now_ms < term.until_ms).map(|term| term.revision)
+        self.term
+            .filter(|term| now_ms < term.until_ms)
+            .map(|term| term.revision)
     }
 
     /// Records a read that completed at `now_ms`. Returns true if this server should attempt a takeover by
@@ -96,9 +108,9 @@ impl Leadership {
     pub fn read(&mut self, record: LeaderRecord, now_ms: u64) -> bool {
         let sent_ms = match &self.observed {
             Some((seen, since_ms)) if *seen == record => *since_ms,
-            Some((seen, since_ms)) => {
-                record.after(seen).map_or(now_ms, |interval_ms| now_ms.min(since_ms + interval_ms))
-            }
+            Some((seen, since_ms)) => record
+                .after(seen)
+                .map_or(now_ms, |interval_ms| now_ms.min(since_ms + interval_ms)),
             None => now_ms,
         };
         self.observed = Some((record, sent_ms));
@@ -108,23 +120,35 @@ impl Leadership {
     /// The lease bounds that apply if this server takes over from `server` now.
     pub fn previous_leader(&self, server: String, now_ms: u64) -> PreviousLeader {
         match self.observed {
-            Some((seen, heartbeat_ms)) if seen.leader != Revision(0) => {
-                PreviousLeader { server, heartbeat_ms, led_ms: now_ms.min(heartbeat_ms + VALID_MS) }
-            }
+            Some((seen, heartbeat_ms)) if seen.leader != Revision(0) => PreviousLeader {
+                server,
+                heartbeat_ms,
+                led_ms: now_ms.min(heartbeat_ms + VALID_MS),
+            },
             // The store records no previous leader, but it may have been wiped.
-            _ => PreviousLeader { server, heartbeat_ms: now_ms, led_ms: now_ms },
+            _ => PreviousLeader {
+                server,
+                heartbeat_ms: now_ms,
+                led_ms: now_ms,
+            },
         }
     }
 
     /// The duration, at most `lease_ms`, of a lease granted now to a home in this server's data center.
     pub fn lease_ms(&self, lease_ms: u64, now_ms: u64) -> u64 {
         let heartbeat_ms = self.term.map_or(0, |term| term.until_ms - VALID_MS);
-        heartbeat_ms.saturating_add(lease_ms).saturating_sub(now_ms).min(lease_ms)
+        heartbeat_ms
+            .saturating_add(lease_ms)
+            .saturating_sub(now_ms)
+            .min(lease_ms)
     }
 
     /// The transaction that takes over was committed as `term`; it was sent at `sent_ms`.
     pub fn took_over(&mut self, term: Revision, sent_ms: u64) {
-        self.term = Some(Term { revision: term, until_ms: sent_ms + VALID_MS });
+        self.term = Some(Term {
+            revision: term,
+            until_ms: sent_ms + VALID_MS,
+        });
         self.observed = None;
     }
 
@@ -147,7 +171,11 @@ mod tests {
     use proptest::prelude::*;
 
     fn leader_record(leader: u64, heartbeat: u64) -> LeaderRecord {
-        LeaderRecord { leader: Revision(leader), heartbeat: Revision(heartbeat), sent_ms: None }
+        LeaderRecord {
+            leader: Revision(leader),
+            heartbeat: Revision(heartbeat),
+            sent_ms: None,
+        }
     }
 
     fn lease_bounds(server: &Leadership, now_ms: u64) -> (u64, u64) {
@@ -157,8 +185,10 @@ mod tests {
 
     #[test]
     fn late_heartbeat_keeps_its_age() {
-        let sent =
-            |heartbeat, sent_ms| LeaderRecord { sent_ms: Some(sent_ms), ..leader_record(5, heartbeat) };
+        let sent = |heartbeat, sent_ms| LeaderRecord {
+            sent_ms: Some(sent_ms),
+            ..leader_record(5, heartbeat)
+        };
         let mut server = Leadership::default();
         assert!(!server.read(sent(7, 90_000), 1_000));
         // The store was unavailable for two seconds; this heartbeat was sent 250 ms after the previous one.
@@ -171,7 +201,13 @@ mod tests {
         // A live leader has sent newer heartbeats.
         assert!(!server.read(sent(15, 92_000), 3_200));
         // A new term or a missing send time restarts the timeout.
-        assert!(!server.read(LeaderRecord { leader: Revision(20), ..sent(20, 92_100) }, 9_000));
+        assert!(!server.read(
+            LeaderRecord {
+                leader: Revision(20),
+                ..sent(20, 92_100)
+            },
+            9_000
+        ));
         assert!(!server.read(leader_record(20, 21), 19_000));
     }
 
@@ -182,20 +218,34 @@ mod tests {
         assert_eq!(lease_bounds(&server, 12), (12, 12));
         server.took_over(Revision(5), 12);
         assert_eq!(server.leads(12 + VALID_MS - 1), Some(Revision(5)));
-        assert_eq!(server.leads(12 + VALID_MS), None, "the term expires without a heartbeat");
+        assert_eq!(
+            server.leads(12 + VALID_MS),
+            None,
+            "the term expires without a heartbeat"
+        );
         server.heartbeat_committed(300);
-        assert_eq!(server.leads(300 + VALID_MS - 1), Some(Revision(5)), "no takeover happened");
+        assert_eq!(
+            server.leads(300 + VALID_MS - 1),
+            Some(Revision(5)),
+            "no takeover happened"
+        );
         server.lost();
         assert_eq!(server.leads(301), None);
 
         let mut other = Leadership::default();
         assert!(!other.read(leader_record(5, 7), 1_000));
         assert!(!other.read(leader_record(5, 7), 1_000 + ELECTION_TIMEOUT_MS - 1));
-        assert!(!other.read(leader_record(5, 8), 1_000 + ELECTION_TIMEOUT_MS), "new heartbeat");
+        assert!(
+            !other.read(leader_record(5, 8), 1_000 + ELECTION_TIMEOUT_MS),
+            "new heartbeat"
+        );
         assert!(other.read(leader_record(5, 8), 1_000 + 2 * ELECTION_TIMEOUT_MS));
         assert_eq!(
             lease_bounds(&other, 4_100),
-            (1_000 + ELECTION_TIMEOUT_MS, 1_000 + ELECTION_TIMEOUT_MS + VALID_MS)
+            (
+                1_000 + ELECTION_TIMEOUT_MS,
+                1_000 + ELECTION_TIMEOUT_MS + VALID_MS
+            )
         );
     }
 
@@ -207,9 +257,17 @@ mod tests {
         assert_eq!(server.lease_ms(2_500, 1_900), 1_600);
         server.heartbeat_committed(1_800);
         assert_eq!(server.lease_ms(2_500, 1_900), 2_400);
-        assert_eq!(Leadership::standalone().lease_ms(2_500, 1_000_000), 2_500, "no takeover is possible");
+        assert_eq!(
+            Leadership::standalone().lease_ms(2_500, 1_000_000),
+            2_500,
+            "no takeover is possible"
+        );
 
-        let before = PreviousLeader { server: "chengdu-1".to_owned(), heartbeat_ms: 1_800, led_ms: 2_800 };
+        let before = PreviousLeader {
+            server: "chengdu-1".to_owned(),
+            heartbeat_ms: 1_800,
+            led_ms: 2_800,
+        };
         let home = |name| DcId::new(name).unwrap();
         assert_eq!(before.granted_ms(&home("chengdu-1")), 1_800);
         assert_eq!(before.granted_ms(&home("chengdu-2")), 2_800);
@@ -217,7 +275,10 @@ mod tests {
 
     #[test]
     fn standalone_always_leads() {
-        assert_eq!(Leadership::standalone().leads(u64::MAX - 1), Some(Revision(0)));
+        assert_eq!(
+            Leadership::standalone().leads(u64::MAX - 1),
+            Some(Revision(0))
+        );
     }
 
     const LEASE_MS: u64 = 2_500;
@@ -291,20 +352,31 @@ mod tests {
         }
 
         /// Handles a response and returns the follow-up request, if any.
-        fn on_response(&mut self, number: usize, call: Call, now_ms: u64) -> Result<Option<Request>, String> {
+        fn on_response(
+            &mut self,
+            number: usize,
+            call: Call,
+            now_ms: u64,
+        ) -> Result<Option<Request>, String> {
             let server = &mut self.servers[number];
             match (call.request, call.response) {
                 (Request::Read, Some(Response::Record(record))) => {
-                    return Ok(server.leadership.read(record, now_ms).then_some(Request::TakeOver(record)));
+                    return Ok(server
+                        .leadership
+                        .read(record, now_ms)
+                        .then_some(Request::TakeOver(record)));
                 }
                 (Request::TakeOver(_), Some(Response::Committed(term))) => {
-                    let bound = server.leadership.previous_leader(String::new(), call.sent_ms);
+                    let bound = server
+                        .leadership
+                        .previous_leader(String::new(), call.sent_ms);
                     server.leadership.took_over(term, call.sent_ms);
                     let (granted_ms, colocated_ms, by) = self.last_grant;
                     // The response may arrive after later terms have begun, in which case this server does
                     // not lead.
                     if by < term
-                        && (granted_ms > bound.led_ms || colocated_ms > bound.heartbeat_ms + LEASE_MS)
+                        && (granted_ms > bound.led_ms
+                            || colocated_ms > bound.heartbeat_ms + LEASE_MS)
                     {
                         return Err(format!(
                             "{by} granted at {granted_ms}, beside it until {colocated_ms}; {term} counts from {bound:?}"
@@ -346,8 +418,15 @@ mod tests {
             for number in 0..self.servers.len() {
                 self.run(number, now_ms, random)?;
             }
-            let leads = self.servers.iter().filter(|server| server.leadership.leads(now_ms).is_some());
-            if leads.count() > 1 { Err(format!("two leaders at {now_ms}")) } else { Ok(()) }
+            let leads = self
+                .servers
+                .iter()
+                .filter(|server| server.leadership.leads(now_ms).is_some());
+            if leads.count() > 1 {
+                Err(format!("two leaders at {now_ms}"))
+            } else {
+                Ok(())
+            }
         }
 
         fn run(
@@ -369,7 +448,11 @@ mod tests {
                 let colocated_ms = now_ms + server.leadership.lease_ms(LEASE_MS, now_ms);
                 self.last_grant = (now_ms, colocated_ms, term);
             }
-            while let Some(back) = self.servers[number].calls.iter().position(|call| call.back_ms <= now_ms) {
+            while let Some(back) = self.servers[number]
+                .calls
+                .iter()
+                .position(|call| call.back_ms <= now_ms)
+            {
                 let call = self.servers[number].calls.remove(back);
                 match self.on_response(number, call, now_ms)? {
                     Some(request) => self.send(number, request, now_ms, random),
@@ -399,9 +482,19 @@ mod tests {
             random: &mut impl FnMut(u64) -> u64,
         ) {
             // 5 % of requests are slow and 1 % are lost, so heartbeats are reordered.
-            let mut delay = || if random(20) == 0 { 1 + random(3_000) } else { 1 + random(30) };
+            let mut delay = || {
+                if random(20) == 0 {
+                    1 + random(3_000)
+                } else {
+                    1 + random(30)
+                }
+            };
             let (there, back) = (delay(), delay());
-            let at_store_ms = if random(100) == 0 { u64::MAX } else { now_ms + there };
+            let at_store_ms = if random(100) == 0 {
+                u64::MAX
+            } else {
+                now_ms + there
+            };
             let call = Call {
                 sent_ms: now_ms,
                 at_store_ms,

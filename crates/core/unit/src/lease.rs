@@ -36,7 +36,10 @@ pub struct HeldLease {
 impl HeldLease {
     /// The lease that follows from a grant whose request was sent at `sent_ms`.
     pub fn from_grant(lease: Lease, sent_ms: u64) -> Self {
-        Self { epoch: lease.epoch, until_ms: sent_ms + lease.ttl_ms }
+        Self {
+            epoch: lease.epoch,
+            until_ms: sent_ms + lease.ttl_ms,
+        }
     }
 
     /// True if it permits acknowledging under that epoch now.
@@ -48,7 +51,11 @@ impl HeldLease {
     /// a lease.
     #[must_use]
     pub fn merge(self, other: Self) -> Self {
-        if (other.epoch, other.until_ms) > (self.epoch, self.until_ms) { other } else { self }
+        if (other.epoch, other.until_ms) > (self.epoch, self.until_ms) {
+            other
+        } else {
+            self
+        }
     }
 }
 
@@ -61,7 +68,9 @@ pub struct Promises {
 impl Promises {
     /// The state of a restarted agent, which must assume that it has just given the longest possible promise.
     pub fn after_start(now_ms: u64) -> Self {
-        Self { until_ms: now_ms + PROMISE_MS + PROMISE_MARGIN_MS }
+        Self {
+            until_ms: now_ms + PROMISE_MS + PROMISE_MARGIN_MS,
+        }
     }
 
     /// For how much longer the replica must not be promoted.
@@ -71,9 +80,19 @@ impl Promises {
 
     /// Handles a promise request. Only the home of the current epoch gets one, and not during a cutover. It
     /// is honoured for an extra margin, which covers clock drift and the requester's guard.
-    pub fn request(&mut self, unit: Option<&Unit>, request: &PromiseRequest, now_ms: u64) -> PromiseReply {
-        let reject = |reason: &str| PromiseReply { granted: false, reason: reason.to_owned() };
-        let Some(unit) = unit else { return reject("unknown unit") };
+    pub fn request(
+        &mut self,
+        unit: Option<&Unit>,
+        request: &PromiseRequest,
+        now_ms: u64,
+    ) -> PromiseReply {
+        let reject = |reason: &str| PromiseReply {
+            granted: false,
+            reason: reason.to_owned(),
+        };
+        let Some(unit) = unit else {
+            return reject("unknown unit");
+        };
         if unit.status.epoch != request.epoch || unit.status.home != request.dc {
             return reject("the epoch or home does not match");
         }
@@ -83,7 +102,12 @@ impl Promises {
         if request.ttl_ms > PROMISE_MS {
             return reject("the TTL exceeds the duration of a promise");
         }
-        self.until_ms = self.until_ms.max(now_ms + request.ttl_ms + PROMISE_MARGIN_MS);
-        PromiseReply { granted: true, reason: String::new() }
+        self.until_ms = self
+            .until_ms
+            .max(now_ms + request.ttl_ms + PROMISE_MARGIN_MS);
+        PromiseReply {
+            granted: true,
+            reason: String::new(),
+        }
     }
 }

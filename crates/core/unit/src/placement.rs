@@ -34,8 +34,13 @@ impl Candidate {
     fn utilization(&self, buffers_mb: u16) -> Option<u64> {
         let share = |used: u64, limit: u64| (used <= limit).then(|| used * 1_000 / limit.max(1));
         let databases = share(self.ports.len() as u64 + 1, self.capacity.databases.into())?;
-        let Some(limit) = self.capacity.buffers_mb else { return Some(databases) };
-        Some(databases.max(share(u64::from(self.buffers_mb) + u64::from(buffers_mb), limit.into())?))
+        let Some(limit) = self.capacity.buffers_mb else {
+            return Some(databases);
+        };
+        Some(databases.max(share(
+            u64::from(self.buffers_mb) + u64::from(buffers_mb),
+            limit.into(),
+        )?))
     }
 
     fn add(&mut self, port: u16, buffers_mb: u16) {
@@ -52,10 +57,14 @@ impl Scheduler {
         units: impl IntoIterator<Item = &'a Unit>,
         is_reporting: impl Fn(&HostId) -> bool,
     ) -> Self {
-        let regions: BTreeMap<&str, &RegionId> =
-            data_centers.into_iter().map(|dc| (dc.name(), &dc.spec.region)).collect();
+        let regions: BTreeMap<&str, &RegionId> = data_centers
+            .into_iter()
+            .map(|dc| (dc.name(), &dc.spec.region))
+            .collect();
         let candidate = |host: &Host| {
-            let name = HostId::new(host.name()).ok().filter(|_| host.status.phase == HostPhase::Active)?;
+            let name = HostId::new(host.name())
+                .ok()
+                .filter(|_| host.status.phase == HostPhase::Active)?;
             let candidate = Candidate {
                 dc: host.spec.dc.clone(),
                 region: (*regions.get(host.spec.dc.as_str())?).clone(),
@@ -67,7 +76,8 @@ impl Scheduler {
             };
             Some((name, candidate))
         };
-        let mut candidates: BTreeMap<HostId, Candidate> = hosts.into_iter().filter_map(candidate).collect();
+        let mut candidates: BTreeMap<HostId, Candidate> =
+            hosts.into_iter().filter_map(candidate).collect();
         for unit in units {
             for placement in unit.status.placement.values() {
                 if let Some(candidate) = candidates.get_mut(&placement.host) {
@@ -91,27 +101,53 @@ impl Scheduler {
     /// # Errors
     /// No host qualifies. The message gives the reason and the remedy.
     pub fn place(&mut self, unit: &Unit, dc: &DcId) -> Result<Placement, String> {
-        let (is_new, buffers_mb) = (unit.status.phase == Phase::Initializing, unit.spec.buffers_mb);
-        let local: Vec<_> = self.candidates.iter_mut().filter(|(_, host)| host.dc == *dc).collect();
+        let (is_new, buffers_mb) = (
+            unit.status.phase == Phase::Initializing,
+            unit.spec.buffers_mb,
+        );
+        let local: Vec<_> = self
+            .candidates
+            .iter_mut()
+            .filter(|(_, host)| host.dc == *dc)
+            .collect();
         if local.is_empty() {
             return Err(format!("{dc} has no active host; add or uncordon one"));
         }
         if unit.status.epoch == UNKNOWN_EPOCH && local.len() > 1 {
-            return Err(format!("a host in {dc} may already hold this unit's data; cordon the other hosts"));
+            return Err(format!(
+                "a host in {dc} may already hold this unit's data; cordon the other hosts"
+            ));
         }
-        let mut available =
-            local.into_iter().filter(|(_, host)| host.is_reporting || is_new && !host.has_joined).peekable();
+        let mut available = local
+            .into_iter()
+            .filter(|(_, host)| host.is_reporting || is_new && !host.has_joined)
+            .peekable();
         if available.peek().is_none() {
             return Err(format!("no active host in {dc} is reporting"));
         }
-        let fitting = available.filter_map(|(name, host)| Some((host.utilization(buffers_mb)?, name, host)));
-        let full =
-            || format!("no host in {dc} has free capacity; add a host, or raise a host's spec.capacity");
-        let (_, name, host) = fitting.min_by_key(|(utilization, ..)| *utilization).ok_or_else(full)?;
-        let free_port = || HostSpec::PORTS_ALLOCATED.into_iter().find(|port| !host.ports.contains(port));
+        let fitting =
+            available.filter_map(|(name, host)| Some((host.utilization(buffers_mb)?, name, host)));
+        let full = || {
+            format!(
+                "no host in {dc} has free capacity; add a host, or raise a host's spec.capacity"
+            )
+        };
+        let (_, name, host) = fitting
+            .min_by_key(|(utilization, ..)| *utilization)
+            .ok_or_else(full)?;
+        let free_port = || {
+            HostSpec::PORTS_ALLOCATED
+                .into_iter()
+                .find(|port| !host.ports.contains(port))
+        };
         let port = unit.spec.port.or_else(free_port).ok_or_else(full)?;
         host.add(port, buffers_mb);
-        Ok(Placement { host: name.clone(), port, region: host.region.clone(), evicting: false })
+        Ok(Placement {
+            host: name.clone(),
+            port,
+            region: host.region.clone(),
+            evicting: false,
+        })
     }
 }
 
@@ -130,7 +166,10 @@ mod tests {
     }
 
     fn host(name: &str, capacity: &Value) -> Host {
-        resource(name, json!({"dc": "a", "address": "10.0.0.1", "capacity": capacity}))
+        resource(
+            name,
+            json!({"dc": "a", "address": "10.0.0.1", "capacity": capacity}),
+        )
     }
 
     fn unit(buffers_mb: u16) -> Unit {
@@ -144,20 +183,31 @@ mod tests {
             "a",
             json!({"region": "r", "network": "10.0.0.0/24", "gateway": {"port": 1, "threads": 1}}),
         );
-        Scheduler::new([&dc], hosts, units, |host| reporting.contains(&host.as_str()))
+        Scheduler::new([&dc], hosts, units, |host| {
+            reporting.contains(&host.as_str())
+        })
     }
 
     fn place(scheduler: &mut Scheduler, unit: &Unit) -> String {
         let placed = scheduler.place(unit, &"a".parse().unwrap());
-        placed.map_or_else(|reason| reason, |placed| format!("{}:{}", placed.host, placed.port))
+        placed.map_or_else(
+            |reason| reason,
+            |placed| format!("{}:{}", placed.host, placed.port),
+        )
     }
 
     #[test]
     fn fills_hosts_in_proportion_to_capacity() {
-        let hosts = [host("large", &json!({"databases": 3})), host("small", &json!({"databases": 1}))];
+        let hosts = [
+            host("large", &json!({"databases": 3})),
+            host("small", &json!({"databases": 1})),
+        ];
         let mut scheduler = scheduler(&hosts, &[], &[]);
         let placed = [(); 4].map(|()| place(&mut scheduler, &unit(64)));
-        assert_eq!(placed, ["large:15000", "large:15001", "large:15002", "small:15000"]);
+        assert_eq!(
+            placed,
+            ["large:15000", "large:15001", "large:15002", "small:15000"]
+        );
         assert!(place(&mut scheduler, &unit(64)).contains("free capacity"));
     }
 
@@ -165,8 +215,13 @@ mod tests {
     fn accounts_for_buffers_and_ports_in_use() {
         let hosts = [host("one", &json!({"buffers_mb": 1000}))];
         let mut existing = unit(900);
-        let placement = scheduler(&hosts, &[], &[]).place(&existing, &existing.spec.home).unwrap();
-        existing.status.placement.insert(existing.spec.home.clone(), placement);
+        let placement = scheduler(&hosts, &[], &[])
+            .place(&existing, &existing.spec.home)
+            .unwrap();
+        existing
+            .status
+            .placement
+            .insert(existing.spec.home.clone(), placement);
         let mut scheduler = scheduler(&hosts, &[existing], &[]);
         assert!(place(&mut scheduler, &unit(101)).contains("free capacity"));
         assert_eq!(place(&mut scheduler, &unit(100)), "one:15001");
@@ -179,10 +234,16 @@ mod tests {
         cordoned.status.phase = HostPhase::Cordoned;
         down.status.joined_at = Some(Timestamp::UNIX_EPOCH);
         let (hosts, mut unit) = ([cordoned, down, pending], unit(64));
-        assert_eq!(place(&mut scheduler(&hosts, &[], &["cordoned"]), &unit), "pending:15000");
+        assert_eq!(
+            place(&mut scheduler(&hosts, &[], &["cordoned"]), &unit),
+            "pending:15000"
+        );
         unit.status.phase = Phase::Serving;
         assert!(place(&mut scheduler(&hosts, &[], &["cordoned"]), &unit).contains("is reporting"));
-        assert_eq!(place(&mut scheduler(&hosts, &[], &["down"]), &unit), "down:15000");
+        assert_eq!(
+            place(&mut scheduler(&hosts, &[], &["down"]), &unit),
+            "down:15000"
+        );
         unit.status.epoch = UNKNOWN_EPOCH;
         assert!(place(&mut scheduler(&hosts, &[], &["down"]), &unit).contains("may already hold"));
     }

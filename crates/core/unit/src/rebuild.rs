@@ -20,10 +20,14 @@ pub fn irreplaceable(unit: &Unit, dc: &DcId, health: &ReplicaHealth) -> Option<S
         ));
     }
     if status.home == *dc {
-        return Some(format!("{dc} is the primary of {name}; run `dujiang move {name} --to DC` first"));
+        return Some(format!(
+            "{dc} is the primary of {name}; run `dujiang move {name} --to DC` first"
+        ));
     }
     // The primary of an epoch writes timeline epoch + 1 (ADR 0004).
-    let forced = status.unproven_epoch.filter(|epoch| u64::from(health.timeline) <= epoch.0)?;
+    let forced = status
+        .unproven_epoch
+        .filter(|epoch| u64::from(health.timeline) <= epoch.0)?;
     Some(format!(
         "{dc} has not rejoined since the forced promotion of epoch {forced} and may hold the only copy of a commit; \
          repair the files, or move its pgdata directory to safe storage to have it copied from the primary"
@@ -33,7 +37,10 @@ pub fn irreplaceable(unit: &Unit, dc: &DcId, health: &ReplicaHealth) -> Option<S
 /// Why a damaged replica is not rebuilt automatically, with the remedy. `None` if it is.
 pub fn automatic_blocker(unit: &Unit, dc: &DcId, health: &ReplicaHealth) -> Option<String> {
     let last_standby = || {
-        let set = unit.status.desired_set().filter(|set| set.members.contains(dc))?;
+        let set = unit
+            .status
+            .desired_set()
+            .filter(|set| set.members.contains(dc))?;
         (health.replay.is_some() && set.members.len() <= usize::from(set.required_acks)).then(|| {
             format!(
                 "{dc} is the last synchronous standby and still runs; restore another standby, or accept that writes \
@@ -53,7 +60,11 @@ pub fn automatic_blocker(unit: &Unit, dc: &DcId, health: &ReplicaHealth) -> Opti
 }
 
 /// The operator's request that the agent in `dc` has yet to finish.
-pub fn pending<'a>(unit: &'a Unit, dc: &DcId, health: &ReplicaHealth) -> Option<&'a RebuildRequest> {
+pub fn pending<'a>(
+    unit: &'a Unit,
+    dc: &DcId,
+    health: &ReplicaHealth,
+) -> Option<&'a RebuildRequest> {
     let request = unit.status.rebuild.as_ref()?;
     (request.dc == *dc && request.epoch == unit.status.epoch && health.outcome(request).is_none())
         .then_some(request)

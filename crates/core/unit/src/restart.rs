@@ -31,9 +31,13 @@ impl RestartState {
         *self = match (*self, process) {
             (Self::Unobserved, Process::Stopped { .. }) => Self::ColdStart { since_ms: now_ms },
             (Self::Unobserved, Process::Standby { .. } | Process::Primary { .. })
-            | (Self::ColdStart { .. }, Process::Standby { streaming: true, .. } | Process::Primary { .. }) => {
-                Self::Running
-            }
+            | (
+                Self::ColdStart { .. },
+                Process::Standby {
+                    streaming: true, ..
+                }
+                | Process::Primary { .. },
+            ) => Self::Running,
             (unchanged, _) => unchanged,
         };
     }

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use dujiang_api::report::{ReplicaReport, ReplicaState};
-use dujiang_api::rpo::{CurrentRpo, DurabilityView, PotentialDataLoss, ReplicaStats, ReplicationLag};
+use dujiang_api::rpo::{
+    CurrentRpo, DurabilityView, PotentialDataLoss, ReplicaStats, ReplicationLag,
+};
 use dujiang_api::{ConditionStatus, DcId, Epoch, Lsn};
 
 use crate::controller::{View, automatic_target, proven_candidate};
@@ -36,23 +38,44 @@ pub struct LagTracker {
 
 impl LagTracker {
     /// Records a replica's report.
-    pub fn observe(&mut self, dc: &DcId, report: &ReplicaReport, stats: &ReplicaStats, now_ms: u64) {
-        let Some(position) = report.position else { return };
-        if let ReplicaState::Primary { epoch, standbys, .. } = &report.state {
+    pub fn observe(
+        &mut self,
+        dc: &DcId,
+        report: &ReplicaReport,
+        stats: &ReplicaStats,
+        now_ms: u64,
+    ) {
+        let Some(position) = report.position else {
+            return;
+        };
+        if let ReplicaState::Primary {
+            epoch, standbys, ..
+        } = &report.state
+        {
             if *epoch < self.epoch {
                 return;
             }
             if *epoch > self.epoch {
-                *self = Self { epoch: *epoch, ..Self::default() };
+                *self = Self {
+                    epoch: *epoch,
+                    ..Self::default()
+                };
             }
             self.home = Some(dc.clone());
             for (standby, seen) in standbys {
                 self.advance(standby, seen.flushed.min(position.flushed));
             }
-            self.push(Sample { at_ms: now_ms, flushed: position.flushed, writes: stats.transactions });
+            self.push(Sample {
+                at_ms: now_ms,
+                flushed: position.flushed,
+                writes: stats.transactions,
+            });
         } else if u64::from(position.timeline) == self.epoch.0 + 1 {
             self.advance(dc, position.flushed);
-            if let Some(writes) = stats.transactions.filter(|_| report.replayed == Some(position.flushed)) {
+            if let Some(writes) = stats
+                .transactions
+                .filter(|_| report.replayed == Some(position.flushed))
+            {
                 self.write_counts.insert(dc.clone(), writes);
             }
         }
@@ -83,36 +106,61 @@ impl LagTracker {
         let last = self.samples.back()?;
         let reached = *self.flushed.get(dc)?;
         if reached >= last.flushed {
-            return Some(ReplicationLag { bytes: 0, lag_ms: 0, transactions: last.writes.map(|_| 0) });
+            return Some(ReplicationLag {
+                bytes: 0,
+                lag_ms: 0,
+                transactions: last.writes.map(|_| 0),
+            });
         }
         let (at_ms, writes) = self.interpolate(reached);
         let writes = self.write_counts.get(dc).copied().or(writes);
         Some(ReplicationLag {
             bytes: last.flushed.0 - reached.0,
             lag_ms: last.at_ms.saturating_sub(at_ms),
-            transactions: last.writes.zip(writes).map(|(home, replica)| home.saturating_sub(replica)),
+            transactions: last
+                .writes
+                .zip(writes)
+                .map(|(home, replica)| home.saturating_sub(replica)),
         })
     }
 
     /// The time and write count at which the primary was at `position`, interpolated linearly and rounded
     /// down.
     fn interpolate(&self, position: Lsn) -> (u64, Option<u64>) {
-        let after = self.samples.partition_point(|sample| sample.flushed <= position);
-        let Some(next) = self.samples.get(after) else { return (0, None) };
-        let Some(before) = after.checked_sub(1).and_then(|before| self.samples.get(before)) else {
+        let after = self
+            .samples
+            .partition_point(|sample| sample.flushed <= position);
+        let Some(next) = self.samples.get(after) else {
+            return (0, None);
+        };
+        let Some(before) = after
+            .checked_sub(1)
+            .and_then(|before| self.samples.get(before))
+        else {
             // The position precedes all samples, so the oldest one gives a lower bound on the lag.
             return (next.at_ms, next.writes);
         };
-        let (part, whole) = (position.0 - before.flushed.0, next.flushed.0 - before.flushed.0);
+        let (part, whole) = (
+            position.0 - before.flushed.0,
+            next.flushed.0 - before.flushed.0,
+        );
         let between = |from: u64, to: u64| from + proportion(to.saturating_sub(from), part, whole);
-        let writes = before.writes.zip(next.writes).map(|(from, to)| between(from, to));
+        let writes = before
+            .writes
+            .zip(next.writes)
+            .map(|(from, to)| between(from, to));
         (between(before.at_ms, next.at_ms), writes)
     }
 
     /// The lag of every standby with a known position.
     fn all_lags(&self) -> BTreeMap<DcId, ReplicationLag> {
-        let others = self.flushed.keys().filter(|dc| self.home.as_ref() != Some(*dc));
-        others.filter_map(|dc| Some((dc.clone(), self.lag(dc)?))).collect()
+        let others = self
+            .flushed
+            .keys()
+            .filter(|dc| self.home.as_ref() != Some(*dc));
+        others
+            .filter_map(|dc| Some((dc.clone(), self.lag(dc)?)))
+            .collect()
     }
 
     /// When the primary last reported.
@@ -130,7 +178,10 @@ fn proportion(of: u64, part: u64, whole: u64) -> u64 {
 /// The data at risk and the failover target if the home were lost now.
 pub fn current_rpo(view: &View, progress: &LagTracker) -> CurrentRpo {
     let status = &view.unit.status;
-    let existing = status.conditions.iter().find(|condition| condition.kind == FULLY_REPLICATED);
+    let existing = status
+        .conditions
+        .iter()
+        .find(|condition| condition.kind == FULLY_REPLICATED);
     let (replicated, reason) = durability(&view.unit.spec, status);
     // The record says what is configured; only a current report shows that it is in force.
     let unobserved = match view.fresh(&status.home) {
@@ -138,9 +189,11 @@ pub fn current_rpo(view: &View, progress: &LagTracker) -> CurrentRpo {
         None => Some(format!("the agent in {} is not reporting", status.home)),
     };
     let durability = match unobserved {
-        Some(reason) if replicated == ConditionStatus::True => {
-            DurabilityView { fully_replicated: ConditionStatus::Unknown, since: None, reason }
-        }
+        Some(reason) if replicated == ConditionStatus::True => DurabilityView {
+            fully_replicated: ConditionStatus::Unknown,
+            since: None,
+            reason,
+        },
         _ => DurabilityView {
             fully_replicated: replicated,
             since: existing.map(|condition| condition.since),
@@ -149,12 +202,18 @@ pub fn current_rpo(view: &View, progress: &LagTracker) -> CurrentRpo {
     };
     let lag = progress.all_lags();
     let min_lag = lag.values().min_by_key(|lag| lag.bytes).copied();
-    let synchronous = status.desired_set().is_some_and(|set| set.required_acks > 0);
+    let synchronous = status
+        .desired_set()
+        .is_some_and(|set| set.required_acks > 0);
     let no_lag = ReplicationLag {
         transactions: min_lag.and_then(|b| b.transactions.map(|_| 0)),
         ..ReplicationLag::default()
     };
-    let at_risk = if synchronous && proven_candidate(view).is_ok() { Some(no_lag) } else { min_lag };
+    let at_risk = if synchronous && proven_candidate(view).is_ok() {
+        Some(no_lag)
+    } else {
+        min_lag
+    };
     let at_risk = at_risk.filter(|_| status.open_unverified().is_none());
     let (to, reason) = match automatic_target(view) {
         Ok(to) => (Some(to), String::new()),
@@ -183,7 +242,12 @@ pub fn potential_data_loss(
     let lapse_ms = timing.lease_ms;
     let reported_ms = progress.last_report_ms().unwrap_or(0);
     let unheard_ms = view.now_ms.saturating_sub(reported_ms).min(lapse_ms);
-    PotentialDataLoss { to: to.clone(), lag: progress.lag(to), unreported_ms: unheard_ms, reason }
+    PotentialDataLoss {
+        to: to.clone(),
+        lag: progress.lag(to),
+        unreported_ms: unheard_ms,
+        reason,
+    }
 }
 
 #[cfg(test)]
@@ -201,10 +265,15 @@ mod tests {
         ReplicaReport {
             revision: Revision(1),
             epoch_seen: Epoch(0),
-            data: DataState::Present { primary_epoch: None },
+            data: DataState::Present {
+                primary_epoch: None,
+            },
             health: ReplicaHealth::default(),
             state,
-            position: Some(Position { timeline, flushed: Lsn(flushed) }),
+            position: Some(Position {
+                timeline,
+                flushed: Lsn(flushed),
+            }),
             replayed: Some(Lsn(flushed)),
             promised_ms: 0,
             note: String::new(),
@@ -216,34 +285,74 @@ mod tests {
 
     fn home(epoch: u64, flushed: u64, standbys: &[(&str, u64)]) -> ReplicaReport {
         let standby = |(name, flushed): &(&str, u64)| {
-            (dc(name), StandbyReport { streaming: true, flushed: Lsn(*flushed), lag_bytes: 0 })
+            (
+                dc(name),
+                StandbyReport {
+                    streaming: true,
+                    flushed: Lsn(*flushed),
+                    lag_bytes: 0,
+                },
+            )
         };
         let standbys = standbys.iter().map(standby).collect();
-        let state = ReplicaState::Primary { epoch: Epoch(epoch), open: true, confirmed: None, standbys };
+        let state = ReplicaState::Primary {
+            epoch: Epoch(epoch),
+            open: true,
+            confirmed: None,
+            standbys,
+        };
         report(state, u32::try_from(epoch).unwrap() + 1, flushed)
     }
 
     fn with_writes(writes: u64) -> ReplicaStats {
-        ReplicaStats { transactions: Some(writes), ..ReplicaStats::default() }
+        ReplicaStats {
+            transactions: Some(writes),
+            ..ReplicaStats::default()
+        }
     }
 
     #[test]
     fn interpolates_lag() {
         let mut progress = LagTracker::default();
-        progress.observe(&dc("a"), &home(1, 1_000, &[("b", 1_000), ("c", 900)]), &with_writes(10), 1_000);
+        progress.observe(
+            &dc("a"),
+            &home(1, 1_000, &[("b", 1_000), ("c", 900)]),
+            &with_writes(10),
+            1_000,
+        );
         assert_eq!(
             progress.lag(&dc("b")),
-            Some(ReplicationLag { transactions: Some(0), ..ReplicationLag::default() })
+            Some(ReplicationLag {
+                transactions: Some(0),
+                ..ReplicationLag::default()
+            })
         );
         // c's position precedes all samples, so the oldest one is used.
-        let first = ReplicationLag { bytes: 100, lag_ms: 0, transactions: Some(0) };
+        let first = ReplicationLag {
+            bytes: 100,
+            lag_ms: 0,
+            transactions: Some(0),
+        };
         assert_eq!(progress.lag(&dc("c")), Some(first));
-        progress.observe(&dc("a"), &home(1, 2_000, &[("b", 1_500)]), &with_writes(20), 2_000);
+        progress.observe(
+            &dc("a"),
+            &home(1, 2_000, &[("b", 1_500)]),
+            &with_writes(20),
+            2_000,
+        );
         // Halfway between two samples.
-        let half = ReplicationLag { bytes: 500, lag_ms: 500, transactions: Some(5) };
+        let half = ReplicationLag {
+            bytes: 500,
+            lag_ms: 500,
+            transactions: Some(5),
+        };
         assert_eq!(progress.lag(&dc("b")), Some(half));
         // c is disconnected: its last position remains while the primary advances.
-        let away = ReplicationLag { bytes: 1_100, lag_ms: 1_000, transactions: Some(10) };
+        let away = ReplicationLag {
+            bytes: 1_100,
+            lag_ms: 1_000,
+            transactions: Some(10),
+        };
         assert_eq!(progress.lag(&dc("c")), Some(away));
         assert_eq!(progress.lag(&dc("d")), None);
         assert_eq!(progress.last_report_ms(), Some(2_000));
@@ -252,19 +361,46 @@ mod tests {
     #[test]
     fn uses_detached_replica_position() {
         let mut progress = LagTracker::default();
-        progress.observe(&dc("a"), &home(1, 1_000, &[("b", 500)]), &with_writes(10), 1_000);
-        progress.observe(&dc("a"), &home(1, 2_000, &[("b", 500)]), &with_writes(20), 2_000);
+        progress.observe(
+            &dc("a"),
+            &home(1, 1_000, &[("b", 500)]),
+            &with_writes(10),
+            1_000,
+        );
+        progress.observe(
+            &dc("a"),
+            &home(1, 2_000, &[("b", 500)]),
+            &with_writes(20),
+            2_000,
+        );
         let detached = ReplicaState::Detached { epoch: Epoch(2) };
-        progress.observe(&dc("b"), &report(detached.clone(), 2, 1_800), &with_writes(17), 3_000);
-        let own = ReplicationLag { bytes: 200, lag_ms: 200, transactions: Some(3) };
+        progress.observe(
+            &dc("b"),
+            &report(detached.clone(), 2, 1_800),
+            &with_writes(17),
+            3_000,
+        );
+        let own = ReplicationLag {
+            bytes: 200,
+            lag_ms: 200,
+            transactions: Some(3),
+        };
         assert_eq!(progress.lag(&dc("b")), Some(own));
         // Positions on another timeline are ignored.
-        progress.observe(&dc("c"), &report(detached, 1, 1_900), &with_writes(19), 3_000);
+        progress.observe(
+            &dc("c"),
+            &report(detached, 1, 1_900),
+            &with_writes(19),
+            3_000,
+        );
         assert_eq!(progress.lag(&dc("c")), None);
         // A new epoch resets the tracker, and late reports of the old one are ignored.
         progress.observe(&dc("b"), &home(2, 1_900, &[]), &with_writes(17), 4_000);
         progress.observe(&dc("a"), &home(1, 9_000, &[]), &with_writes(90), 5_000);
-        assert_eq!((progress.lag(&dc("b")), progress.last_report_ms()), (None, Some(4_000)));
+        assert_eq!(
+            (progress.lag(&dc("b")), progress.last_report_ms()),
+            (None, Some(4_000))
+        );
     }
 
     #[test]

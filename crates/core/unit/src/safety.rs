@@ -75,11 +75,19 @@ impl Rule {
 
     /// The rule was evaluated and can be neither proven nor refuted.
     pub fn unknown(self, reason: impl Into<String>) -> Verdict {
-        Verdict { unknown: true, ..self.verdict(None, reason) }
+        Verdict {
+            unknown: true,
+            ..self.verdict(None, reason)
+        }
     }
 
     fn verdict(self, holds: Option<bool>, detail: impl Into<String>) -> Verdict {
-        Verdict { name: self.to_string(), holds, unknown: false, detail: detail.into() }
+        Verdict {
+            name: self.to_string(),
+            holds,
+            unknown: false,
+            detail: detail.into(),
+        }
     }
 }
 
@@ -106,17 +114,26 @@ impl fmt::Display for Rejection {
 }
 
 pub(crate) fn reject(rule: Rule, reason: impl Into<String>) -> Rejection {
-    Rejection { rule, reason: reason.into() }
+    Rejection {
+        rule,
+        reason: reason.into(),
+    }
 }
 
 /// Evaluates the rules for a move whose target replica is ready.
 pub fn rejection(view: &View, to: &DcId) -> Option<Rejection> {
     let context = view.context;
     if let Some(operation) = &view.unit.status.operation {
-        return Some(reject(Rule::OneOperation, format!("{operation} is in progress on the unit")));
+        return Some(reject(
+            Rule::OneOperation,
+            format!("{operation} is in progress on the unit"),
+        ));
     }
     if context.active_moves >= MOVES_MAX {
-        let reason = format!("{} units are moving; the limit is {MOVES_MAX}", context.active_moves);
+        let reason = format!(
+            "{} units are moving; the limit is {MOVES_MAX}",
+            context.active_moves
+        );
         return Some(reject(Rule::MovesAtOnce, reason));
     }
     serving_minimum(context, to).or_else(|| capacity(view, to))
@@ -136,14 +153,26 @@ pub(crate) fn move_verdicts(view: &View, to: &DcId, rejection: Option<&Rejection
         },
     );
     let observation = [
-        (Rule::TargetReady, format!("the replica in {to} is connected, caught up and in the sync set")),
-        (Rule::OneOperation, "no other operation is in progress on the unit".to_owned()),
-        (Rule::MovesAtOnce, format!("{} other units are moving", context.active_moves)),
+        (
+            Rule::TargetReady,
+            format!("the replica in {to} is connected, caught up and in the sync set"),
+        ),
+        (
+            Rule::OneOperation,
+            "no other operation is in progress on the unit".to_owned(),
+        ),
+        (
+            Rule::MovesAtOnce,
+            format!("{} other units are moving", context.active_moves),
+        ),
         (Rule::ServingMinimum, serving),
         (Rule::Capacity, describe_capacity(context, to)),
     ];
-    let end =
-        rejection.and_then(|rejection| observation.iter().position(|(rule, _)| *rule == rejection.rule));
+    let end = rejection.and_then(|rejection| {
+        observation
+            .iter()
+            .position(|(rule, _)| *rule == rejection.rule)
+    });
     let verdict = |(number, (rule, observation)): (usize, (Rule, String))| match rejection {
         Some(rejection) if Some(number) == end => rule.rejects(rejection.reason.as_str()),
         Some(rejection) if Some(number) > end => {
@@ -200,13 +229,20 @@ pub(crate) fn capacity(view: &View, to: &DcId) -> Option<Rejection> {
     let minimum = required_disk_bytes(host);
     if host.disk_free_bytes < minimum {
         let (free, minimum) = (host.disk_free_bytes >> 20, minimum >> 20);
-        return rejected(format!("{to} has {free} MiB of disk free; {minimum} MiB are required"));
+        return rejected(format!(
+            "{to} has {free} MiB of disk free; {minimum} MiB are required"
+        ));
     }
     // A target about as loaded as the home is acceptable.
-    let busy = context.hosts.get(home).map_or(0, |home| home.load_percent.saturating_mul(3) / 2);
+    let busy = context
+        .hosts
+        .get(home)
+        .map_or(0, |home| home.load_percent.saturating_mul(3) / 2);
     if host.load_percent > LOAD_PERCENT_MAX.max(busy) {
         let load = host.load_percent;
-        return rejected(format!("{to} has a load of {load} % per CPU; the limit is {LOAD_PERCENT_MAX} %"));
+        return rejected(format!(
+            "{to} has a load of {load} % per CPU; the limit is {LOAD_PERCENT_MAX} %"
+        ));
     }
     None
 }
@@ -219,7 +255,11 @@ pub fn required_disk_bytes(host: &HostStats) -> u64 {
 /// Evaluates the rules for a failover target. They are weaker than for a move, because degraded service beats
 /// none, unless the unit is [`FailoverPolicy::Strict`].
 pub(crate) fn may_take_over(view: &View, to: &DcId) -> Result<Vec<Verdict>, Rejection> {
-    let full = view.context.hosts.get(to).filter(|host| host.disk_free_bytes < DISK_FREE_FAILOVER);
+    let full = view
+        .context
+        .hosts
+        .get(to)
+        .filter(|host| host.disk_free_bytes < DISK_FREE_FAILOVER);
     if let Some(host) = full {
         let free = host.disk_free_bytes >> 20;
         let reason = format!("{to} has only {free} MiB of disk free and could not write");
@@ -233,8 +273,9 @@ pub(crate) fn may_take_over(view: &View, to: &DcId) -> Result<Vec<Verdict>, Reje
         }
         if let Some(previous) = recent_failover(view) {
             let name = &view.unit.metadata.name;
-            let reason =
-                format!("{previous}; run `dujiang unit allow-failover {name}` to allow another failover");
+            let reason = format!(
+                "{previous}; run `dujiang unit allow-failover {name}` to allow another failover"
+            );
             return Err(reject(Rule::Flapping, reason));
         }
         verdicts.push(Rule::Flapping.allows(no_recent_failover()));
@@ -249,14 +290,24 @@ pub(crate) fn may_take_over(view: &View, to: &DcId) -> Result<Vec<Verdict>, Reje
 /// without an operator. The failover is counted in [`LastFailover`].
 pub(crate) fn flapping(view: &View, memory: &ControllerState) -> Result<String, Rejection> {
     let home = &view.unit.status.home;
-    let Some(previous) = recent_failover(view) else { return Ok(no_recent_failover()) };
-    if view.gateways.get(home).is_none_or(|gateway| gateway.age_ms > GATEWAY_FRESH_MS) {
-        return Ok(format!("{previous}, but the gateway of {home} is also unreachable"));
+    let Some(previous) = recent_failover(view) else {
+        return Ok(no_recent_failover());
+    };
+    if view
+        .gateways
+        .get(home)
+        .is_none_or(|gateway| gateway.age_ms > GATEWAY_FRESH_MS)
+    {
+        return Ok(format!(
+            "{previous}, but the gateway of {home} is also unreachable"
+        ));
     }
 
     let grace_ms = view.timing.home_grace_ms;
     if view.stopped(memory, grace_ms).is_some() {
-        return Ok(format!("{previous}, but {home} did not return within {grace_ms} ms"));
+        return Ok(format!(
+            "{previous}, but {home} did not return within {grace_ms} ms"
+        ));
     }
     let reason = format!(
         "{previous}, and the gateway of {home} is still reporting; waiting up to {grace_ms} ms for its agent"
@@ -266,9 +317,17 @@ pub(crate) fn flapping(view: &View, memory: &ControllerState) -> Result<String, 
 
 /// Describes the last failover if it is within the window and no operator has acknowledged it.
 fn recent_failover(view: &View) -> Option<String> {
-    let last = view.unit.status.last_failover.as_ref().filter(|last| within_window(last, view.wall))?;
+    let last = view
+        .unit
+        .status
+        .last_failover
+        .as_ref()
+        .filter(|last| within_window(last, view.wall))?;
     let window_min = FLAPPING_WINDOW_S / 60;
-    Some(format!("the unit failed over from {} at {:.0}, less than {window_min} min ago", last.from, last.at))
+    Some(format!(
+        "the unit failed over from {} at {:.0}, less than {window_min} min ago",
+        last.from, last.at
+    ))
 }
 
 fn no_recent_failover() -> String {
@@ -281,7 +340,17 @@ fn within_window(last: &LastFailover, now: Timestamp) -> bool {
 }
 
 /// Updates the flap counter for a failover that changes the home.
-pub(crate) fn record_failover(previous: Option<&LastFailover>, from: &DcId, wall: Timestamp) -> LastFailover {
-    let in_a_row = previous.filter(|last| within_window(last, wall)).map_or(0, |last| last.consecutive);
-    LastFailover { at: wall, from: from.clone(), consecutive: in_a_row.saturating_add(1) }
+pub(crate) fn record_failover(
+    previous: Option<&LastFailover>,
+    from: &DcId,
+    wall: Timestamp,
+) -> LastFailover {
+    let in_a_row = previous
+        .filter(|last| within_window(last, wall))
+        .map_or(0, |last| last.consecutive);
+    LastFailover {
+        at: wall,
+        from: from.clone(),
+        consecutive: in_a_row.saturating_add(1),
+    }
 }

@@ -92,15 +92,30 @@ impl Timing {
 
     /// Checks the relations between the values, at compile time.
     const fn validated(self) -> Self {
-        assert!(self.margin_ms >= KILL_MS_MAX + self.lease_ms / DRIFT, "a primary could outlive the margin");
-        assert!(self.fresh_ms >= 3 * self.renew_ms, "two lost reports would make a host look unreachable");
+        assert!(
+            self.margin_ms >= KILL_MS_MAX + self.lease_ms / DRIFT,
+            "a primary could outlive the margin"
+        );
+        assert!(
+            self.fresh_ms >= 3 * self.renew_ms,
+            "two lost reports would make a host look unreachable"
+        );
         assert!(
             self.fresh_ms <= self.stall_ms_max(),
             "a lease could expire during an unnoticed pause of the controller"
         );
-        assert!(self.probe_ms_max > self.lease_ms, "a stalled agent would find its probe outdated");
-        assert!(self.member_lost_ms > self.stall_ms_max(), "a stall would change the sync set");
-        assert!(self.seal_ms_max > self.stall_ms_max(), "a stall would turn a move into an election");
+        assert!(
+            self.probe_ms_max > self.lease_ms,
+            "a stalled agent would find its probe outdated"
+        );
+        assert!(
+            self.member_lost_ms > self.stall_ms_max(),
+            "a stall would change the sync set"
+        );
+        assert!(
+            self.seal_ms_max > self.stall_ms_max(),
+            "a stall would turn a move into an election"
+        );
         assert!(
             self.promote_ms_max > self.lease_ms + self.margin_ms,
             "a promotion may have to wait for a promise"

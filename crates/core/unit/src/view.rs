@@ -74,12 +74,19 @@ impl ControllerState {
 
     /// The initial state of a new leader that can bound its predecessor's grants.
     pub fn after(previous: PreviousLeader, now_ms: u64) -> Self {
-        Self { last_grant_ms: 0, previous_leader: Some(previous), ..Self::new(now_ms) }
+        Self {
+            last_grant_ms: 0,
+            previous_leader: Some(previous),
+            ..Self::new(now_ms)
+        }
     }
 
     /// The latest time at which `home` may have been granted a lease.
     pub(crate) fn granted_ms(&self, home: &DcId) -> u64 {
-        let before_ms = self.previous_leader.as_ref().map_or(0, |previous| previous.granted_ms(home));
+        let before_ms = self
+            .previous_leader
+            .as_ref()
+            .map_or(0, |previous| previous.granted_ms(home));
         self.last_grant_ms.max(before_ms)
     }
 
@@ -100,7 +107,11 @@ impl ControllerState {
         if self.phase_of.as_ref() != Some(&phase) {
             if status.phase == Phase::Electing {
                 let failed = self.promotion_failed(view);
-                self.failed_promotions = if failed { self.failed_promotions.saturating_add(1) } else { 0 };
+                self.failed_promotions = if failed {
+                    self.failed_promotions.saturating_add(1)
+                } else {
+                    0
+                };
             }
             self.phase_of = Some(phase);
             self.phase_since_ms = now_ms;
@@ -115,31 +126,49 @@ impl ControllerState {
         }
         let streaming = view.home_standbys().map(streaming_of).unwrap_or_default();
         // A replica that was removed from the spec has to leave the sync set too.
-        let members = status.desired_set().into_iter().flat_map(|set| &set.members);
+        let members = status
+            .desired_set()
+            .into_iter()
+            .flat_map(|set| &set.members);
         for dc in view.unit.spec.replicas.iter().chain(members) {
             if streaming.contains(dc) {
                 self.not_streaming_since_ms.remove(dc);
             } else {
-                self.not_streaming_since_ms.entry(dc.clone()).or_insert(now_ms);
+                self.not_streaming_since_ms
+                    .entry(dc.clone())
+                    .or_insert(now_ms);
             }
         }
     }
 
     /// True if the election that has just begun follows the last promotion too soon for it to count as successful.
     fn promotion_failed(&self, view: &View) -> bool {
-        let has_error = view.fresh(&view.unit.status.home).is_some_and(|report| report.error.is_some());
-        let stable_ms = if has_error { STABLE_WITH_ERROR_MS } else { STABLE_MS };
-        self.promoting_ms.is_some_and(|at_ms| view.now_ms.saturating_sub(at_ms) < stable_ms)
+        let has_error = view
+            .fresh(&view.unit.status.home)
+            .is_some_and(|report| report.error.is_some());
+        let stable_ms = if has_error {
+            STABLE_WITH_ERROR_MS
+        } else {
+            STABLE_MS
+        };
+        self.promoting_ms
+            .is_some_and(|at_ms| view.now_ms.saturating_sub(at_ms) < stable_ms)
     }
 
     /// Minimum duration of the current election. The first retry is immediate.
     pub(crate) fn backoff_ms(&self) -> u64 {
-        let Some(doublings) = self.failed_promotions.checked_sub(2) else { return 0 };
-        BACKOFF_MIN_MS.saturating_mul(2_u64.saturating_pow(doublings)).min(BACKOFF_MAX_MS)
+        let Some(doublings) = self.failed_promotions.checked_sub(2) else {
+            return 0;
+        };
+        BACKOFF_MIN_MS
+            .saturating_mul(2_u64.saturating_pow(doublings))
+            .min(BACKOFF_MAX_MS)
     }
 
     pub(crate) fn lost_for_ms(&self, dc: &DcId, now_ms: u64) -> u64 {
-        self.not_streaming_since_ms.get(dc).map_or(0, |since| now_ms.saturating_sub(*since))
+        self.not_streaming_since_ms
+            .get(dc)
+            .map_or(0, |since| now_ms.saturating_sub(*since))
     }
 }
 
@@ -173,23 +202,36 @@ impl View<'_> {
     }
 
     pub(crate) fn others(&self) -> impl Iterator<Item = &DcId> {
-        self.unit.spec.replicas.iter().filter(|dc| **dc != self.unit.status.home)
+        self.unit
+            .spec
+            .replicas
+            .iter()
+            .filter(|dc| **dc != self.unit.status.home)
     }
 
     /// Whether the standby in `dc` may be in the sync set of the current home.
     pub(crate) fn may_acknowledge(&self, dc: &DcId) -> bool {
-        may_acknowledge(&self.unit.spec, &self.unit.status, &self.unit.status.home, dc)
+        may_acknowledge(
+            &self.unit.spec,
+            &self.unit.status,
+            &self.unit.status.home,
+            dc,
+        )
     }
 
     pub(crate) fn is_evicting(&self, dc: &DcId) -> bool {
-        self.unit.status.placement.get(dc).is_some_and(|placement| placement.evicting)
+        self.unit
+            .status
+            .placement
+            .get(dc)
+            .is_some_and(|placement| placement.evicting)
     }
 
     pub(crate) fn home_standbys(&self) -> Option<&BTreeMap<DcId, StandbyReport>> {
         match &self.fresh(&self.unit.status.home)?.state {
-            ReplicaState::Primary { epoch, standbys, .. } if *epoch == self.unit.status.epoch => {
-                Some(standbys)
-            }
+            ReplicaState::Primary {
+                epoch, standbys, ..
+            } if *epoch == self.unit.status.epoch => Some(standbys),
             _ => None,
         }
     }
@@ -200,16 +242,27 @@ impl View<'_> {
         let epoch = self.unit.status.epoch;
         let mut detached = BTreeMap::new();
         for dc in &self.unit.spec.replicas {
-            let Some(latest) = self.reports.get(dc) else { continue };
+            let Some(latest) = self.reports.get(dc) else {
+                continue;
+            };
             if let (
                 ReplicaState::Detached { epoch: under },
                 Some(position),
                 DataState::Present { primary_epoch },
-            ) = (&latest.report.state, latest.report.position, &latest.report.data)
-                && *under == epoch
+            ) = (
+                &latest.report.state,
+                latest.report.position,
+                &latest.report.data,
+            ) && *under == epoch
                 && !self.has_lost_wal(&latest.report)
             {
-                detached.insert(dc.clone(), Detached { position, primary_epoch: *primary_epoch });
+                detached.insert(
+                    dc.clone(),
+                    Detached {
+                        position,
+                        primary_epoch: *primary_epoch,
+                    },
+                );
             }
         }
         detached
@@ -218,13 +271,19 @@ impl View<'_> {
     /// True if a former primary's own timeline ends before a record that another replica has received. A primary sends only
     /// flushed WAL, so its files have lost some and prove nothing.
     pub(crate) fn has_lost_wal(&self, report: &ReplicaReport) -> bool {
-        let (DataState::Present { primary_epoch: Some(promoted_epoch) }, Some(end)) =
-            (&report.data, report.position)
+        let (
+            DataState::Present {
+                primary_epoch: Some(promoted_epoch),
+            },
+            Some(end),
+        ) = (&report.data, report.position)
         else {
             return false;
         };
         let is_ahead = |other: &ReplicaReport| {
-            let Some(at) = other.position.filter(|at| at.timeline == end.timeline) else { return false };
+            let Some(at) = other.position.filter(|at| at.timeline == end.timeline) else {
+                return false;
+            };
             other.replayed > Some(end.flushed) || (ends_record(at) && at.flushed > end.flushed)
         };
         u64::from(end.timeline) == promoted_epoch.next().0
@@ -274,7 +333,11 @@ pub(crate) fn surely_not_primary(state: &ReplicaState) -> bool {
 }
 
 pub(crate) fn streaming_of(standbys: &BTreeMap<DcId, StandbyReport>) -> BTreeSet<DcId> {
-    standbys.iter().filter(|(_, s)| s.streaming).map(|(dc, _)| dc.clone()).collect()
+    standbys
+        .iter()
+        .filter(|(_, s)| s.streaming)
+        .map(|(dc, _)| dc.clone())
+        .collect()
 }
 
 /// Inputs of the safety rules beyond the unit's record and reports. A missing value never causes a rejection.

@@ -26,25 +26,40 @@ pub struct Step<S> {
 impl<S: Copy> Step<S> {
     /// A reversible step without a timeout.
     pub const fn new(id: S, name: &'static str) -> Self {
-        Self { id, name, timeout: None, irreversible: false, runs_while_paused: false }
+        Self {
+            id,
+            name,
+            timeout: None,
+            irreversible: false,
+            runs_while_paused: false,
+        }
     }
 
     /// Sets the timeout.
     #[must_use]
     pub const fn timeout_s(self, seconds: u64) -> Self {
-        Self { timeout: Some(Duration::from_secs(seconds)), ..self }
+        Self {
+            timeout: Some(Duration::from_secs(seconds)),
+            ..self
+        }
     }
 
     /// Keeps this step running during a pause.
     #[must_use]
     pub const fn while_paused(self) -> Self {
-        Self { runs_while_paused: true, ..self }
+        Self {
+            runs_while_paused: true,
+            ..self
+        }
     }
 
     /// Marks this step as the point of no return.
     #[must_use]
     pub const fn point_of_no_return(self) -> Self {
-        Self { irreversible: true, ..self }
+        Self {
+            irreversible: true,
+            ..self
+        }
     }
 }
 
@@ -76,7 +91,11 @@ pub trait Driver {
     ) -> Result<Progress, Self::Error>;
 
     /// Reverts a step that may have run fully, partly or not at all. Must be idempotent.
-    async fn undo(&mut self, step: &Step<Self::Step>, operation: &mut Operation) -> Result<(), Self::Error>;
+    async fn undo(
+        &mut self,
+        step: &Step<Self::Step>,
+        operation: &mut Operation,
+    ) -> Result<(), Self::Error>;
 
     /// Persists the operation, and updates it with any concurrent pause or cancellation.
     async fn save(&mut self, operation: &mut Operation) -> Result<(), Self::Error>;
@@ -96,11 +115,18 @@ pub async fn drive<D: Driver>(
     let mut result = Ok(());
     while is_runnable(steps, &operation.status) {
         let status = &mut operation.status;
-        match (position(steps, status), status.step.clone(), status.abort.clone()) {
+        match (
+            position(steps, status),
+            status.step.clone(),
+            status.abort.clone(),
+        ) {
             (_, None, None) => advance(steps, status, driver.now()),
             (_, None, Some(reason)) => status.fail("failed", reason, driver.now()),
             (None, Some(current), _) => {
-                let reason = format!("this version has no step {:?}; nothing was undone", current.name);
+                let reason = format!(
+                    "this version has no step {:?}; nothing was undone",
+                    current.name
+                );
                 status.fail("failed", reason, driver.now());
             }
             (Some(index), Some(current), Some(reason)) if !current.irreversible => {
@@ -114,7 +140,11 @@ pub async fn drive<D: Driver>(
                 let (step, before) = (&steps[index], status.clone());
                 let outcome = driver.run(step, operation).await;
                 let (status, now) = (&mut operation.status, driver.now());
-                match (outcome, step.timeout.filter(|timeout| now >= current.since + *timeout)) {
+                match (
+                    outcome,
+                    step.timeout
+                        .filter(|timeout| now >= current.since + *timeout),
+                ) {
                     (Ok(Progress::Done), _) => advance(steps, status, now),
                     (Ok(Progress::Waiting), None) if *status == before => return Ok(()),
                     (Ok(Progress::Waiting), None) => return driver.save(operation).await,
@@ -158,10 +188,12 @@ pub(crate) fn is_irreversible(status: &OperationStatus) -> bool {
 }
 
 fn is_runnable<S>(steps: &[Step<S>], status: &OperationStatus) -> bool {
-    matches!(status.state, OperationState::Pending | OperationState::Running)
-        && (!status.paused
-            || status.abort.is_some()
-            || position(steps, status).is_some_and(|index| steps[index].runs_while_paused))
+    matches!(
+        status.state,
+        OperationState::Pending | OperationState::Running
+    ) && (!status.paused
+        || status.abort.is_some()
+        || position(steps, status).is_some_and(|index| steps[index].runs_while_paused))
 }
 
 fn position<S>(steps: &[Step<S>], status: &OperationStatus) -> Option<usize> {
@@ -172,12 +204,20 @@ fn position<S>(steps: &[Step<S>], status: &OperationStatus) -> Option<usize> {
 fn enter<S>(steps: &[Step<S>], index: usize, status: &mut OperationStatus, since: Timestamp) {
     let irreversible = steps[..=index].iter().any(|step| step.irreversible);
     status.state = OperationState::Running;
-    status.step = Some(CurrentStep { name: steps[index].name.to_owned(), since, irreversible });
+    status.step = Some(CurrentStep {
+        name: steps[index].name.to_owned(),
+        since,
+        irreversible,
+    });
 }
 
 fn abort(status: &mut OperationStatus, reason: String, now: Timestamp) {
     if is_irreversible(status) {
-        status.fail("failed", format!("{reason}; past the point of no return, so nothing was undone"), now);
+        status.fail(
+            "failed",
+            format!("{reason}; past the point of no return, so nothing was undone"),
+            now,
+        );
     } else {
         status.abort.get_or_insert(reason);
     }

@@ -16,15 +16,27 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Rejection(String);
 
 fn ensure(allowed: bool, operation: &Operation, problem: &str) -> Result<(), Rejection> {
-    if allowed { Ok(()) } else { Err(Rejection(format!("{} {problem}", operation.name()))) }
+    if allowed {
+        Ok(())
+    } else {
+        Err(Rejection(format!("{} {problem}", operation.name())))
+    }
 }
 
 fn ensure_awaiting(operation: &Operation) -> Result<(), Rejection> {
-    ensure(operation.status.state == OperationState::Awaiting, operation, "is not awaiting approval")
+    ensure(
+        operation.status.state == OperationState::Awaiting,
+        operation,
+        "is not awaiting approval",
+    )
 }
 
 fn ensure_interruptible(operation: &Operation) -> Result<(), Rejection> {
-    ensure(!operation.status.state.is_finished(), operation, "has finished")?;
+    ensure(
+        !operation.status.state.is_finished(),
+        operation,
+        "has finished",
+    )?;
     ensure(
         !is_irreversible(&operation.status),
         operation,
@@ -40,10 +52,26 @@ pub fn request(
     approval_ttl: Option<Duration>,
     now: Timestamp,
 ) -> Operation {
-    let approval = approval_ttl.map(|ttl| Approval { data_loss: None, expires_at: now + ttl, by: None });
-    let state = if approval.is_some() { OperationState::Awaiting } else { OperationState::Pending };
-    let mut status = OperationStatus { state, approval, ..OperationStatus::default() };
-    status.log("requested", format!("requested by {}: {summary}", spec.requested_by), now);
+    let approval = approval_ttl.map(|ttl| Approval {
+        data_loss: None,
+        expires_at: now + ttl,
+        by: None,
+    });
+    let state = if approval.is_some() {
+        OperationState::Awaiting
+    } else {
+        OperationState::Pending
+    };
+    let mut status = OperationStatus {
+        state,
+        approval,
+        ..OperationStatus::default()
+    };
+    status.log(
+        "requested",
+        format!("requested by {}: {summary}", spec.requested_by),
+        now,
+    );
     Operation::new(name, spec, status)
 }
 
@@ -52,19 +80,38 @@ pub fn approve(operation: &mut Operation, by: &str, now: Timestamp) -> Result<()
     ensure_awaiting(operation)?;
     let problem = format!("was requested by {by}; another operator must approve it");
     ensure(operation.spec.requested_by != by, operation, &problem)?;
-    let valid = operation.status.approval.clone().filter(|approval| now < approval.expires_at);
-    ensure(valid.is_some(), operation, "was not approved in time; request it again")?;
-    operation.status.approval = valid.map(|approval| Approval { by: Some(by.to_owned()), ..approval });
+    let valid = operation
+        .status
+        .approval
+        .clone()
+        .filter(|approval| now < approval.expires_at);
+    ensure(
+        valid.is_some(),
+        operation,
+        "was not approved in time; request it again",
+    )?;
+    operation.status.approval = valid.map(|approval| Approval {
+        by: Some(by.to_owned()),
+        ..approval
+    });
     operation.status.state = OperationState::Pending;
-    operation.status.log("approved", format!("approved by {by}"), now);
+    operation
+        .status
+        .log("approved", format!("approved by {by}"), now);
     Ok(())
 }
 
 /// Rejects an operation that awaits approval, or withdraws it if `by` is the requester.
 pub fn reject(operation: &mut Operation, by: &str, now: Timestamp) -> Result<(), Rejection> {
     ensure_awaiting(operation)?;
-    let event = if operation.spec.requested_by == by { "withdrawn" } else { "rejected" };
-    operation.status.fail(event, format!("{event} by {by}; nothing was changed"), now);
+    let event = if operation.spec.requested_by == by {
+        "withdrawn"
+    } else {
+        "rejected"
+    };
+    operation
+        .status
+        .fail(event, format!("{event} by {by}; nothing was changed"), now);
     Ok(())
 }
 
@@ -84,19 +131,35 @@ pub fn cancel(operation: &mut Operation, by: &str, now: Timestamp) -> Result<(),
 /// Pauses an approved operation before its point of no return. An attempt in progress is not interrupted.
 pub fn pause(operation: &mut Operation, by: &str, now: Timestamp) -> Result<(), Rejection> {
     ensure_interruptible(operation)?;
-    ensure(operation.status.state != OperationState::Awaiting, operation, "is awaiting approval")?;
-    ensure(operation.status.abort.is_none(), operation, "is rolling back")?;
+    ensure(
+        operation.status.state != OperationState::Awaiting,
+        operation,
+        "is awaiting approval",
+    )?;
+    ensure(
+        operation.status.abort.is_none(),
+        operation,
+        "is rolling back",
+    )?;
     if !std::mem::replace(&mut operation.status.paused, true) {
-        operation.status.log("paused", format!("paused by {by}"), now);
+        operation
+            .status
+            .log("paused", format!("paused by {by}"), now);
     }
     Ok(())
 }
 
 /// Resumes a paused operation and restarts its step's timeout.
 pub fn resume(operation: &mut Operation, by: &str, now: Timestamp) -> Result<(), Rejection> {
-    ensure(!operation.status.state.is_finished(), operation, "has finished")?;
+    ensure(
+        !operation.status.state.is_finished(),
+        operation,
+        "has finished",
+    )?;
     if std::mem::take(&mut operation.status.paused) {
-        operation.status.log("resumed", format!("resumed by {by}"), now);
+        operation
+            .status
+            .log("resumed", format!("resumed by {by}"), now);
         if let Some(step) = &mut operation.status.step {
             step.since = now;
         }
@@ -110,8 +173,13 @@ pub fn expire(status: &mut OperationStatus, now: Timestamp) -> bool {
         (OperationState::Awaiting, Some(approval), _) if now >= approval.expires_at => {
             format!("not approved by {:.0}", approval.expires_at)
         }
-        (OperationState::Pending, _, Some(event)) if !status.paused && now >= event.at + START_TIMEOUT => {
-            format!("not started within {} s; check that its executor is running", START_TIMEOUT.as_secs())
+        (OperationState::Pending, _, Some(event))
+            if !status.paused && now >= event.at + START_TIMEOUT =>
+        {
+            format!(
+                "not started within {} s; check that its executor is running",
+                START_TIMEOUT.as_secs()
+            )
         }
         _ => return false,
     };
@@ -122,11 +190,28 @@ pub fn expire(status: &mut OperationStatus, now: Timestamp) -> bool {
 /// Merges the status reported by a remote driver into the stored operation. Idempotent while the operation runs.
 ///
 /// The driver cannot change the approval, clear a pause or cancellation, or pass the point of no return despite one.
-pub fn merge(operation: &mut Operation, reported: OperationStatus, now: Timestamp) -> Result<(), Rejection> {
-    ensure(operation.status.state != OperationState::Awaiting, operation, "is awaiting approval")?;
-    ensure(!operation.status.state.is_finished(), operation, "has finished")?;
-    let expired = expire(&mut operation.status.clone(), now) && reported.state != OperationState::Failed;
-    ensure(!expired, operation, "was not started in time; request it again")?;
+pub fn merge(
+    operation: &mut Operation,
+    reported: OperationStatus,
+    now: Timestamp,
+) -> Result<(), Rejection> {
+    ensure(
+        operation.status.state != OperationState::Awaiting,
+        operation,
+        "is awaiting approval",
+    )?;
+    ensure(
+        !operation.status.state.is_finished(),
+        operation,
+        "has finished",
+    )?;
+    let expired =
+        expire(&mut operation.status.clone(), now) && reported.state != OperationState::Failed;
+    ensure(
+        !expired,
+        operation,
+        "was not started in time; request it again",
+    )?;
     let status = &mut operation.status;
     let interrupted = status.paused || status.abort.is_some();
     if !(interrupted && is_irreversible(&reported)) {

@@ -33,12 +33,27 @@ impl<D: Driver> Driver for FaultyDriver<D> {
         self.inner.now()
     }
 
-    async fn run(&mut self, step: &Step<D::Step>, operation: &mut Operation) -> Result<Progress, String> {
-        if self.fault.take_if(|fault| *fault == (step.name, Fault::FailBefore)).is_some() {
+    async fn run(
+        &mut self,
+        step: &Step<D::Step>,
+        operation: &mut Operation,
+    ) -> Result<Progress, String> {
+        if self
+            .fault
+            .take_if(|fault| *fault == (step.name, Fault::FailBefore))
+            .is_some()
+        {
             return Err("injected failure".to_owned());
         }
-        let progress = self.inner.run(step, operation).await.map_err(|error| error.to_string())?;
-        match self.fault.take_if(|(name, _)| *name == step.name && progress == Progress::Done) {
+        let progress = self
+            .inner
+            .run(step, operation)
+            .await
+            .map_err(|error| error.to_string())?;
+        match self
+            .fault
+            .take_if(|(name, _)| *name == step.name && progress == Progress::Done)
+        {
             Some((_, Fault::Crash)) => self.crashed = true,
             Some(_) => return Err("injected failure".to_owned()),
             None => {}
@@ -46,16 +61,29 @@ impl<D: Driver> Driver for FaultyDriver<D> {
         Ok(progress)
     }
 
-    async fn undo(&mut self, step: &Step<D::Step>, operation: &mut Operation) -> Result<(), String> {
-        self.inner.undo(step, &mut operation.clone()).await.map_err(|error| error.to_string())?;
-        self.inner.undo(step, operation).await.map_err(|error| error.to_string())
+    async fn undo(
+        &mut self,
+        step: &Step<D::Step>,
+        operation: &mut Operation,
+    ) -> Result<(), String> {
+        self.inner
+            .undo(step, &mut operation.clone())
+            .await
+            .map_err(|error| error.to_string())?;
+        self.inner
+            .undo(step, operation)
+            .await
+            .map_err(|error| error.to_string())
     }
 
     async fn save(&mut self, operation: &mut Operation) -> Result<(), String> {
         if std::mem::take(&mut self.crashed) {
             return Err("injected crash".to_owned());
         }
-        self.inner.save(operation).await.map_err(|error| error.to_string())?;
+        self.inner
+            .save(operation)
+            .await
+            .map_err(|error| error.to_string())?;
         self.saved = operation.clone();
         Ok(())
     }
@@ -78,7 +106,12 @@ pub async fn check_every_step<D: Driver>(
         irreversible |= step.irreversible;
         for fault in [Fault::FailBefore, Fault::FailAfter, Fault::Crash] {
             let (inner, saved) = setup().await;
-            let mut driver = FaultyDriver { inner, fault: Some((step.name, fault)), crashed: false, saved };
+            let mut driver = FaultyDriver {
+                inner,
+                fault: Some((step.name, fault)),
+                crashed: false,
+                saved,
+            };
             let mut result = Ok(());
             for _ in 0..ROUNDS_MAX {
                 let mut operation = driver.saved.clone();
@@ -88,9 +121,17 @@ pub async fn check_every_step<D: Driver>(
                 result = drive(steps, &mut driver, &mut operation).await;
             }
             let succeeds = irreversible || fault == Fault::Crash;
-            let expected = if succeeds { OperationState::Succeeded } else { OperationState::Failed };
+            let expected = if succeeds {
+                OperationState::Succeeded
+            } else {
+                OperationState::Failed
+            };
             let case = format!("{fault:?} at {}: {result:?}, {:?}", step.name, driver.saved);
-            assert_eq!((driver.fault, driver.saved.status.state), (None, expected), "{case}");
+            assert_eq!(
+                (driver.fault, driver.saved.status.state),
+                (None, expected),
+                "{case}"
+            );
             verify(driver.inner, driver.saved).await;
         }
     }

@@ -67,9 +67,11 @@ pub(crate) fn may_cancel(action: &Action) -> bool {
         | Action::Detach
         | Action::SetSync { .. }
         | Action::Open => true,
-        Action::Init | Action::Rewind { .. } | Action::Promote { .. } | Action::Seal | Action::StopNow => {
-            false
-        }
+        Action::Init
+        | Action::Rewind { .. }
+        | Action::Promote { .. }
+        | Action::Seal
+        | Action::StopNow => false,
     }
 }
 
@@ -85,8 +87,11 @@ pub(crate) async fn execute(
     upstream: Option<Upstream>,
     until_ms: u64,
 ) -> Result<ActionOutcome, PostgresError> {
-    let source =
-        || upstream.clone().ok_or_else(|| PostgresError::State("the action requires an upstream".to_owned()));
+    let source = || {
+        upstream
+            .clone()
+            .ok_or_else(|| PostgresError::State("the action requires an upstream".to_owned()))
+    };
     match action {
         Action::Init => replica.init().await?,
         Action::Clone { .. } => replica.copy_from(&source()?).await?,
@@ -96,13 +101,20 @@ pub(crate) async fn execute(
         Action::Start => replica.start().await?,
         Action::Follow { .. } => {
             wait_for_position(&replica).await?;
-            return replica.follow(&source()?).await.map(ActionOutcome::Followed);
+            return replica
+                .follow(&source()?)
+                .await
+                .map(ActionOutcome::Followed);
         }
         Action::Detach => replica.detach().await?,
         Action::Promote { epoch, set } => {
             replica.lease(until_ms).await?;
             // A guard never shortens a lease, and a failed promotion may have left one of a more patient profile.
-            if replica.lease_left_ms().await.is_none_or(|left_ms| left_ms > replica.timing().lease_ms) {
+            if replica
+                .lease_left_ms()
+                .await
+                .is_none_or(|left_ms| left_ms > replica.timing().lease_ms)
+            {
                 return Err(PostgresError::State(
                     "the guard's lease does not match the timing profile yet".to_owned(),
                 ));
@@ -111,14 +123,20 @@ pub(crate) async fn execute(
         }
         Action::SetSync { set } => {
             let confirmed = replica.set_sync(&set).await?;
-            return Ok(if confirmed { ActionOutcome::Done } else { ActionOutcome::Unconfirmed });
+            return Ok(if confirmed {
+                ActionOutcome::Done
+            } else {
+                ActionOutcome::Unconfirmed
+            });
         }
         Action::Open => replica.open_admission().await?,
         Action::Seal => {
             replica.wait_for_sidecars(SIDECAR_DRAIN_TIMEOUT).await;
             // A failure must be reported by the controller's deadline.
             let deadline = Duration::from_millis(replica.timing().seal_ms_max);
-            replica.stop_gracefully(deadline.saturating_sub(SIDECAR_DRAIN_TIMEOUT)).await?;
+            replica
+                .stop_gracefully(deadline.saturating_sub(SIDECAR_DRAIN_TIMEOUT))
+                .await?;
         }
         Action::StopNow => replica.stop_now().await?,
     }

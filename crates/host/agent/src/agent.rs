@@ -43,38 +43,69 @@ const REVOCATION_INTERVAL: Duration = Duration::from_secs(10);
 pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result<(), AgentError> {
     options.create_dirs()?;
     let (installation, keyring) = (Installation::find()?, KeyringFile::load(&options));
-    let local_peers =
-        AllowedPeers::roles(&[Role::Gateway, Role::Telemetry, Role::Application]).within(&options.dc);
+    let local_peers = AllowedPeers::roles(&[Role::Gateway, Role::Telemetry, Role::Application])
+        .within(&options.dc);
     let probe_client = mtls_client(&options.identity, local_peers)?;
     let (mut shared, mut shutdown) = (Shared::new(options.clone())?, pin!(shutdown));
     tokio::select! {
         () = faults::complete_power_failure(&options, &shared.control) => {}
         () = &mut shutdown => return Ok(()),
     }
-    let member =
-        Member::start(&options, Some(mtls_client(&options.identity, AllowedPeers::roles(&[Role::Control]))?));
+    let member = Member::start(
+        &options,
+        Some(mtls_client(
+            &options.identity,
+            AllowedPeers::roles(&[Role::Control]),
+        )?),
+    );
 
     let cache_path = options.dir().join("resource-cache.json");
     let (cache, resources) = watch::channel(cache_file::load(&cache_path));
     let (renewed, renewals) = watch::channel(0);
     let (key_cache, keys) = watch::channel(jwks::JwksCache::load(&jwks::cache_file(&options)));
     let mut background = JoinSet::new();
-    background.spawn(cache::sync(shared.control.clone(), options.host.clone(), cache));
-    background.spawn(cache_file::persist(cache_path, options.host.clone(), resources.clone()));
+    background.spawn(cache::sync(
+        shared.control.clone(),
+        options.host.clone(),
+        cache,
+    ));
+    background.spawn(cache_file::persist(
+        cache_path,
+        options.host.clone(),
+        resources.clone(),
+    ));
     background.spawn(Arc::clone(&shared.certificates).run(resources.clone(), renewed));
-    background.spawn(jwks::refresh(options.clone(), shared.control.clone(), resources.clone(), key_cache));
+    background.spawn(jwks::refresh(
+        options.clone(),
+        shared.control.clone(),
+        resources.clone(),
+        key_cache,
+    ));
     let alternatives = installation.alternatives().await;
     let default = alternatives.iter().find(|(_, it)| **it == installation);
-    shared.versions.extend(default.map(|(version, _)| ("postgresql".to_owned(), version.clone())));
+    shared
+        .versions
+        .extend(default.map(|(version, _)| ("postgresql".to_owned(), version.clone())));
 
-    let (shared, report_now, stopped) = (Arc::new(shared), Arc::new(Notify::new()), Arc::new(Notify::new()));
+    let (shared, report_now, stopped) = (
+        Arc::new(shared),
+        Arc::new(Notify::new()),
+        Arc::new(Notify::new()),
+    );
     let reporter = Reporter::new(shared.clone(), resources.clone());
     let reporting = lease_thread::handle().spawn(reporter.run(report_now.clone(), stopped.clone()));
     let (stop, stopping) = watch::channel(false);
-    let context = TaskContext { resources: resources.clone(), report_now, stopping };
+    let context = TaskContext {
+        resources: resources.clone(),
+        report_now,
+        stopping,
+    };
     let releases = Releases::new(shared.control.clone());
     let downloads = releases.completed.clone();
-    let (instances, tasks) = (Instances::new(options, probe_client, keys, releases), BTreeMap::new());
+    let (instances, tasks) = (
+        Instances::new(options, probe_client, keys, releases),
+        BTreeMap::new(),
+    );
     let control = shared.control.clone();
     let mut agent = Agent {
         shared,
@@ -107,7 +138,11 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
 /// Returns when the control plane rejects this host. An agent that was down or partitioned never sees its deletion.
 async fn revoked(control: &Client) {
     loop {
-        let response = control.request(Method::GET, "/healthz").timeout(REVOCATION_INTERVAL).send().await;
+        let response = control
+            .request(Method::GET, "/healthz")
+            .timeout(REVOCATION_INTERVAL)
+            .send()
+            .await;
         if let Some(error) = response.err().filter(|error| error.status() == Some(403)) {
             return tracing::warn!(%error, "the control plane rejects this host");
         }
@@ -116,7 +151,10 @@ async fn revoked(control: &Client) {
 }
 
 /// Runs a witness until `shutdown`: an etcd member in a data center without other processes.
-pub async fn witness(options: Options, shutdown: impl Future<Output = ()>) -> Result<(), AgentError> {
+pub async fn witness(
+    options: Options,
+    shutdown: impl Future<Output = ()>,
+) -> Result<(), AgentError> {
     options.create_dirs()?;
     let member = Member::start(&options, None);
     shutdown.await;
@@ -152,7 +190,9 @@ impl Agent {
             let name = self.shared.options.host.clone();
             if let Some(host) = resources.hosts.get(&name) {
                 self.serve(&host.spec);
-                self.keyring.ensure(&self.shared.control, &resources, (&name, &host.spec.dc)).await;
+                self.keyring
+                    .ensure(&self.shared.control, &resources, (&name, &host.spec.dc))
+                    .await;
                 self.reconcile_tasks(&resources).await;
                 self.instances.apply(&resources, self.keyring.get()).await;
             } else if resources.removed_hosts.contains(name.as_str()) {
@@ -184,15 +224,24 @@ impl Agent {
     /// Spawns a task for each unit with a local replica, and removes finished tasks.
     async fn reconcile_tasks(&mut self, resources: &ResourceCache) {
         // Replicas cannot start or connect before the database certificate is issued.
-        if !self.shared.options.role_identity_file(Role::Postgres).exists() {
+        if !self
+            .shared
+            .options
+            .role_identity_file(Role::Postgres)
+            .exists()
+        {
             return;
         }
         let Options { host, dc, .. } = &self.shared.options;
         let lacks_version = |(name, unit): (&UnitId, &Arc<Unit>)| {
             !self.tasks.contains_key(name)
-                && unit.version().is_some_and(|it| !self.alternatives.contains_key(it))
+                && unit
+                    .version()
+                    .is_some_and(|it| !self.alternatives.contains_key(it))
         };
-        if self.tasks.values().any(JoinHandle::is_finished) || resources.units_on(host).any(lacks_version) {
+        if self.tasks.values().any(JoinHandle::is_finished)
+            || resources.units_on(host).any(lacks_version)
+        {
             self.alternatives = self.installation.alternatives().await;
         }
         // The lease thread needs this lock, so it is never held while a replica's files are read.
@@ -209,8 +258,12 @@ impl Agent {
                 && !self.tasks.contains_key(name)
             {
                 let mut settings = self.settings(name, unit, address, keyring.clone());
-                let selected = self.installation.select(&self.alternatives, unit.version(), &settings.dir);
-                let missing = selected.map(|installation| settings.installation = installation).err();
+                let selected =
+                    self.installation
+                        .select(&self.alternatives, unit.version(), &settings.dir);
+                let missing = selected
+                    .map(|installation| settings.installation = installation)
+                    .err();
                 let (handle, task) = task::spawn(settings, missing, self.context.clone());
                 lock(handles).insert(name.clone(), handle);
                 self.tasks.insert(name.clone(), task);
@@ -218,10 +271,18 @@ impl Agent {
         }
     }
 
-    fn settings(&self, name: &UnitId, unit: &Unit, address: SocketAddr, secret: Keyring) -> Settings {
+    fn settings(
+        &self,
+        name: &UnitId,
+        unit: &Unit,
+        address: SocketAddr,
+        secret: Keyring,
+    ) -> Settings {
         let applications = &self.resources.borrow().applications;
         Settings {
-            has_sidecars: applications.get(&unit.spec.application).is_some_and(|it| !it.spec.sdk),
+            has_sidecars: applications
+                .get(&unit.spec.application)
+                .is_some_and(|it| !it.spec.sdk),
             unit: name.clone(),
             dc: self.shared.options.dc.clone(),
             application: unit.spec.application.clone(),
@@ -253,7 +314,10 @@ impl Agent {
         self.shared.set_instances(BTreeMap::new());
         stop.send_replace(true);
         let tasks = std::mem::take(&mut self.tasks).into_values();
-        if timeout(SHUTDOWN_TIMEOUT, futures_util::future::join_all(tasks)).await.is_err() {
+        if timeout(SHUTDOWN_TIMEOUT, futures_util::future::join_all(tasks))
+            .await
+            .is_err()
+        {
             tracing::error!(
                 "graceful shutdown timed out; guards will stop the primaries when their leases expire"
             );

@@ -33,7 +33,10 @@ pub(crate) fn router<S>(options: &Options) -> Router<S> {
     );
     Router::new()
         .route("/v1/builds/{pipeline}", post(resolve))
-        .route("/v1/builds/{pipeline}/{run}", get(progress).put(start).delete(cancel))
+        .route(
+            "/v1/builds/{pipeline}/{run}",
+            get(progress).put(start).delete(cancel),
+        )
         .route("/v1/builds/{pipeline}/{run}/log/{offset}", get(log))
         .route("/v1/builds/{pipeline}/{run}/package", get(package))
         .layer(DefaultBodyLimit::max(REQUEST_BYTES_MAX))
@@ -47,7 +50,10 @@ fn failed(error: &io::Error) -> Response {
 async fn blocking<T: Serialize + Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Response {
-    let result = tokio::task::spawn_blocking(work).await.map_err(io::Error::from).flatten();
+    let result = tokio::task::spawn_blocking(work)
+        .await
+        .map_err(io::Error::from)
+        .flatten();
     result.map_or_else(|error| failed(&error), |value| Json(value).into_response())
 }
 

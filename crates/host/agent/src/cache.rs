@@ -53,16 +53,24 @@ impl ResourceCache {
 
     /// The unit, if it has a replica on `host`.
     pub(crate) fn unit_on(&self, name: &UnitId, host: &HostId) -> Option<&Arc<Unit>> {
-        self.units.get(name).filter(|unit| unit.status.placement_on(host).is_some())
+        self.units
+            .get(name)
+            .filter(|unit| unit.status.placement_on(host).is_some())
     }
 
     /// The units with a replica on `host`.
     pub(crate) fn units_on(&self, host: &HostId) -> impl Iterator<Item = (&UnitId, &Arc<Unit>)> {
-        self.units.iter().filter(move |(_, unit)| unit.status.placement_on(host).is_some())
+        self.units
+            .iter()
+            .filter(move |(_, unit)| unit.status.placement_on(host).is_some())
     }
 
     /// The host of a unit's replica in `dc`, and the address of that replica.
-    pub(crate) fn replica(&self, unit: &UnitId, dc: &DcId) -> Option<(&HostSpec, std::net::SocketAddr)> {
+    pub(crate) fn replica(
+        &self,
+        unit: &UnitId,
+        dc: &DcId,
+    ) -> Option<(&HostSpec, std::net::SocketAddr)> {
         let placement = self.units.get(unit)?.status.placement.get(dc)?;
         let host = &self.hosts.get(&placement.host)?.spec;
         Some((host, host.socket(placement.port)))
@@ -72,13 +80,24 @@ impl ResourceCache {
     fn apply(&mut self, event: &Event) -> Result<(), Error> {
         match event.name.as_str() {
             "snapshot" => {
-                let mut fresh = Self { synced: true, ..Self::default() };
-                event.json::<ResourceList>()?.items.iter().try_for_each(|item| fresh.put(item))?;
+                let mut fresh = Self {
+                    synced: true,
+                    ..Self::default()
+                };
+                event
+                    .json::<ResourceList>()?
+                    .items
+                    .iter()
+                    .try_for_each(|item| fresh.put(item))?;
                 *self = fresh;
             }
             "put" => self.put(&event.json()?)?,
             "delete" => {
-                let Deleted { kind, name, revision } = event.json()?;
+                let Deleted {
+                    kind,
+                    name,
+                    revision,
+                } = event.json()?;
                 tracing::info!(kind, name, %revision, "resource deleted");
                 match kind.as_str() {
                     UnitSpec::KIND => self.units.retain(|id, _| id.as_str() != name),
@@ -103,19 +122,40 @@ impl ResourceCache {
     fn put(&mut self, item: &Document) -> Result<(), Error> {
         let name = json!(item.name());
         match item.kind.as_ref() {
-            UnitSpec::KIND => drop(self.units.insert(from_value(name)?, Arc::new(item.typed()?))),
+            UnitSpec::KIND => drop(
+                self.units
+                    .insert(from_value(name)?, Arc::new(item.typed()?)),
+            ),
             DataCenterSpec::KIND => {
-                drop(self.data_centers.insert(from_value(name)?, Arc::new(item.typed()?)));
+                drop(
+                    self.data_centers
+                        .insert(from_value(name)?, Arc::new(item.typed()?)),
+                );
             }
             ApplicationSpec::KIND => {
-                drop(self.applications.insert(from_value(name)?, Arc::new(item.typed()?)));
+                drop(
+                    self.applications
+                        .insert(from_value(name)?, Arc::new(item.typed()?)),
+                );
             }
-            HostSpec::KIND => drop(self.hosts.insert(from_value(name)?, Arc::new(item.typed()?))),
-            ConfigSpec::KIND => drop(self.configs.insert(from_value(name)?, Arc::new(item.typed()?))),
-            SecretSpec::KIND => drop(self.secrets.insert(from_value(name)?, Arc::new(item.typed()?))),
+            HostSpec::KIND => drop(
+                self.hosts
+                    .insert(from_value(name)?, Arc::new(item.typed()?)),
+            ),
+            ConfigSpec::KIND => drop(
+                self.configs
+                    .insert(from_value(name)?, Arc::new(item.typed()?)),
+            ),
+            SecretSpec::KIND => drop(
+                self.secrets
+                    .insert(from_value(name)?, Arc::new(item.typed()?)),
+            ),
             ApiSpec::KIND => drop(self.apis.insert(from_value(name)?, Arc::new(item.typed()?))),
             BackupRepositorySpec::KIND => {
-                drop(self.repositories.insert(from_value(name)?, Arc::new(item.typed()?)));
+                drop(
+                    self.repositories
+                        .insert(from_value(name)?, Arc::new(item.typed()?)),
+                );
             }
             // Skipping the item could make a unit look deleted, which stops its database.
             kind => return Err(Error::Stream(format!("unexpected kind {kind}"))),
@@ -127,7 +167,10 @@ impl ResourceCache {
 pub(crate) fn by_name<N: std::str::FromStr + Ord, K: Kind>(
     items: Vec<Object<K>>,
 ) -> BTreeMap<N, Arc<Object<K>>> {
-    items.into_iter().filter_map(|item| Some((item.name().parse().ok()?, Arc::new(item)))).collect()
+    items
+        .into_iter()
+        .filter_map(|item| Some((item.name().parse().ok()?, Arc::new(item))))
+        .collect()
 }
 
 /// Updates the cache from the control plane forever.
@@ -137,7 +180,9 @@ pub(crate) async fn sync(control: Client, host: HostId, cache: watch::Sender<Res
         cache.send_modify(|cache| result = cache.apply(&event));
         std::future::ready(result)
     };
-    control.watch_forever(&format!("/v1/agents/{host}/watch"), apply).await;
+    control
+        .watch_forever(&format!("/v1/agents/{host}/watch"), apply)
+        .await;
 }
 
 #[cfg(test)]
@@ -146,7 +191,10 @@ mod tests {
     use crate::fixtures::data_center;
 
     fn event(name: &str, data: impl serde::Serialize) -> Event {
-        Event { name: name.to_owned(), data: json!(data).to_string() }
+        Event {
+            name: name.to_owned(),
+            data: json!(data).to_string(),
+        }
     }
 
     fn names(cache: &ResourceCache) -> Vec<&str> {
@@ -159,18 +207,41 @@ mod tests {
         cache.apply(&event("put", data_center("old"))).unwrap();
         assert!(!cache.synced);
         cache
-            .apply(&event("snapshot", json!({"revision": 3, "items": [data_center("a"), data_center("b")]})))
+            .apply(&event(
+                "snapshot",
+                json!({"revision": 3, "items": [data_center("a"), data_center("b")]}),
+            ))
             .unwrap();
         assert_eq!((cache.synced, names(&cache)), (true, vec!["a", "b"]));
         cache.apply(&event("put", data_center("c"))).unwrap();
-        cache.apply(&event("delete", json!({"kind": "DataCenter", "name": "a", "revision": 5}))).unwrap();
-        cache.apply(&event("delete", json!({"kind": "Operation", "name": "b", "revision": 6}))).unwrap();
+        cache
+            .apply(&event(
+                "delete",
+                json!({"kind": "DataCenter", "name": "a", "revision": 5}),
+            ))
+            .unwrap();
+        cache
+            .apply(&event(
+                "delete",
+                json!({"kind": "Operation", "name": "b", "revision": 6}),
+            ))
+            .unwrap();
         assert_eq!(names(&cache), ["b", "c"]);
         let before = cache.data_centers.clone();
         for kind in ["Unit", "Unknown"] {
-            let invalid = DataCenter { kind: kind.into(), ..data_center("x") };
+            let invalid = DataCenter {
+                kind: kind.into(),
+                ..data_center("x")
+            };
             assert!(cache.apply(&event("put", &invalid)).is_err());
-            assert!(cache.apply(&event("snapshot", json!({"revision": 7, "items": [invalid]}))).is_err());
+            assert!(
+                cache
+                    .apply(&event(
+                        "snapshot",
+                        json!({"revision": 7, "items": [invalid]})
+                    ))
+                    .is_err()
+            );
         }
         assert_eq!(cache.data_centers, before, "invalid events change nothing");
     }

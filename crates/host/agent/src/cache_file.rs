@@ -40,12 +40,35 @@ struct CacheFile {
 impl CacheFile {
     fn of(resources: &ResourceCache, host: &HostId) -> Self {
         Self {
-            data_centers: resources.data_centers.values().map(|item| item.as_ref().clone()).collect(),
-            applications: resources.applications.values().map(|item| item.as_ref().clone()).collect(),
-            hosts: resources.hosts.values().map(|item| item.as_ref().clone()).collect(),
-            units: resources.units_on(host).map(|(_, item)| item.as_ref().clone()).collect(),
-            configs: resources.configs.values().map(|item| item.as_ref().clone()).collect(),
-            secrets: resources.secrets.values().map(|item| item.as_ref().clone()).collect(),
+            data_centers: resources
+                .data_centers
+                .values()
+                .map(|item| item.as_ref().clone())
+                .collect(),
+            applications: resources
+                .applications
+                .values()
+                .map(|item| item.as_ref().clone())
+                .collect(),
+            hosts: resources
+                .hosts
+                .values()
+                .map(|item| item.as_ref().clone())
+                .collect(),
+            units: resources
+                .units_on(host)
+                .map(|(_, item)| item.as_ref().clone())
+                .collect(),
+            configs: resources
+                .configs
+                .values()
+                .map(|item| item.as_ref().clone())
+                .collect(),
+            secrets: resources
+                .secrets
+                .values()
+                .map(|item| item.as_ref().clone())
+                .collect(),
         }
     }
 }
@@ -61,11 +84,19 @@ pub(crate) fn load(path: &Path) -> ResourceCache {
     };
     let resources =
         ResourceCache::from_resources(file.data_centers, file.hosts, file.applications, file.units);
-    ResourceCache { configs: by_name(file.configs), secrets: by_name(file.secrets), ..resources }
+    ResourceCache {
+        configs: by_name(file.configs),
+        secrets: by_name(file.secrets),
+        ..resources
+    }
 }
 
 /// Rewrites the file whenever the cache changes.
-pub(crate) async fn persist(path: PathBuf, host: HostId, mut resources: watch::Receiver<ResourceCache>) {
+pub(crate) async fn persist(
+    path: PathBuf,
+    host: HostId,
+    mut resources: watch::Receiver<ResourceCache>,
+) {
     let mut written = CacheFile::default();
     while resources.changed().await.is_ok() {
         let current = resources.borrow_and_update().clone();
@@ -98,9 +129,14 @@ mod tests {
 
     fn resources() -> ResourceCache {
         let dc = data_center("a");
-        let units =
-            vec![unit("here", "app", "a", &["a", "b"], &[]), unit("remote", "app", "b", &["b", "c"], &[])];
-        ResourceCache { synced: true, ..ResourceCache::from_resources(vec![dc], vec![], vec![], units) }
+        let units = vec![
+            unit("here", "app", "a", &["a", "b"], &[]),
+            unit("remote", "app", "b", &["b", "c"], &[]),
+        ];
+        ResourceCache {
+            synced: true,
+            ..ResourceCache::from_resources(vec![dc], vec![], vec![], units)
+        }
     }
 
     #[tokio::test]
@@ -111,7 +147,10 @@ mod tests {
         let (sender, receiver) = watch::channel(ResourceCache::default());
         let task = tokio::spawn(persist(path.clone(), HostId::new("a").unwrap(), receiver));
         // An unsynced cache is never persisted.
-        sender.send_replace(ResourceCache { synced: false, ..resources() });
+        sender.send_replace(ResourceCache {
+            synced: false,
+            ..resources()
+        });
         sender.send_replace(resources());
         let deadline = Instant::now() + Duration::from_secs(30);
         while load(&path).units.is_empty() {
@@ -119,11 +158,20 @@ mod tests {
             sleep(Duration::from_millis(10)).await;
         }
         let loaded = load(&path);
-        let names: Vec<&str> =
-            loaded.units.values().map(|unit: &Arc<Unit>| unit.metadata.name.as_str()).collect();
-        assert_eq!((loaded.synced, names, loaded.data_centers.len()), (false, vec!["here"], 1));
+        let names: Vec<&str> = loaded
+            .units
+            .values()
+            .map(|unit: &Arc<Unit>| unit.metadata.name.as_str())
+            .collect();
+        assert_eq!(
+            (loaded.synced, names, loaded.data_centers.len()),
+            (false, vec!["here"], 1)
+        );
         drop(sender);
-        timeout(Duration::from_secs(30), task).await.unwrap().unwrap();
+        timeout(Duration::from_secs(30), task)
+            .await
+            .unwrap()
+            .unwrap();
         std::fs::write(&path, "{").unwrap();
         assert!(load(&path).units.is_empty(), "an invalid file is ignored");
     }

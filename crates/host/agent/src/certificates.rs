@@ -57,10 +57,13 @@ impl CertificateManager {
             sleep(CHECK_INTERVAL).await;
             let current = resources.borrow().clone();
             let required = self.required(&current);
-            let needs_list =
-                current.synced && hosts.as_ref().is_none_or(|hosts| !hosts.iter().eq(current.hosts.keys()));
-            let is_due =
-                |name: &&SpiffeId| needs_list && name.role() == Role::Postgres || self.is_due(name, &current);
+            let needs_list = current.synced
+                && hosts
+                    .as_ref()
+                    .is_none_or(|hosts| !hosts.iter().eq(current.hosts.keys()));
+            let is_due = |name: &&SpiffeId| {
+                needs_list && name.role() == Role::Postgres || self.is_due(name, &current)
+            };
             let due: Vec<&SpiffeId> = required.iter().filter(is_due).collect();
             if due.is_empty() {
                 continue;
@@ -96,13 +99,24 @@ impl CertificateManager {
             "dujiang_agent_certificate_renewal_timestamp_seconds",
             "Unix time at which the certificate is due for renewal",
         );
-        let seconds =
-            |at: SystemTime| at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs_f64();
+        let seconds = |at: SystemTime| {
+            at.duration_since(SystemTime::UNIX_EPOCH)
+                .unwrap_or_default()
+                .as_secs_f64()
+        };
         for name in self.required(resources) {
             let file = self.dir.file(&name);
-            let Ok(bundle) = Bundle::read(&file) else { continue };
-            let (Ok(end), Ok(renewal)) = (bundle.not_after(), bundle.renew_at()) else { continue };
-            let identity = file.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+            let Ok(bundle) = Bundle::read(&file) else {
+                continue;
+            };
+            let (Ok(end), Ok(renewal)) = (bundle.not_after(), bundle.renew_at()) else {
+                continue;
+            };
+            let identity = file
+                .file_stem()
+                .unwrap_or_default()
+                .to_string_lossy()
+                .into_owned();
             expiry.add(vec![("identity", identity.clone())], seconds(end));
             due.add(vec![("identity", identity)], seconds(renewal));
         }
@@ -119,21 +133,38 @@ impl CertificateManager {
         if self.member {
             required.insert(own(Role::Store));
         }
-        let local = resources.applications.iter().filter(|(_, app)| app.spec.data_centers.contains(&self.dc));
+        let local = resources
+            .applications
+            .iter()
+            .filter(|(_, app)| app.spec.data_centers.contains(&self.dc));
         required.extend(
-            local.map(|(app, _)| SpiffeId::application(&self.platform, &self.dc, app).on(&self.host)),
+            local.map(|(app, _)| {
+                SpiffeId::application(&self.platform, &self.dc, app).on(&self.host)
+            }),
         );
         required
     }
 
     fn is_due(&self, name: &SpiffeId, resources: &ResourceCache) -> bool {
-        let Ok(bundle) = Bundle::read(&self.dir.file(name)) else { return true };
+        let Ok(bundle) = Bundle::read(&self.dir.file(name)) else {
+            return true;
+        };
         // The gateway's certificate must list the applications' current DNS names.
         if name.role() == Role::Gateway && resources.synced {
-            let apis = resources.apis.values().filter_map(|api| api.spec.hostname.clone());
-            let required: BTreeSet<_> =
-                resources.applications.values().flat_map(|app| app.spec.dns_names()).chain(apis).collect();
-            if !bundle.dns_names().is_ok_and(|names| required.iter().eq(&names)) {
+            let apis = resources
+                .apis
+                .values()
+                .filter_map(|api| api.spec.hostname.clone());
+            let required: BTreeSet<_> = resources
+                .applications
+                .values()
+                .flat_map(|app| app.spec.dns_names())
+                .chain(apis)
+                .collect();
+            if !bundle
+                .dns_names()
+                .is_ok_and(|names| required.iter().eq(&names))
+            {
                 return true;
             }
         }
@@ -141,13 +172,18 @@ impl CertificateManager {
     }
 
     async fn obtain(&self, due: &[&SpiffeId]) -> Result<(), String> {
-        let keys: Vec<SigningRequest> =
-            due.iter().map(|_| SigningRequest::new()).collect::<Result<_, _>>().map_err(|e| e.to_string())?;
+        let keys: Vec<SigningRequest> = due
+            .iter()
+            .map(|_| SigningRequest::new())
+            .collect::<Result<_, _>>()
+            .map_err(|e| e.to_string())?;
         let request = |(name, key): (&&SpiffeId, &SigningRequest)| CertificateRequest {
             name: name.to_string(),
             request: key.pem().to_owned(),
         };
-        let body = CertificatesRequest { requests: due.iter().zip(&keys).map(request).collect() };
+        let body = CertificatesRequest {
+            requests: due.iter().zip(&keys).map(request).collect(),
+        };
         let reply = self.request(&body).await?;
         if reply.certificates.len() != due.len() {
             return Err("the response has the wrong number of certificates".to_owned());
@@ -155,7 +191,9 @@ impl CertificateManager {
         for ((name, key), response) in due.iter().zip(&keys).zip(reply.certificates) {
             let bundle = Bundle::from_response(key, response.certificate, response.ca_certificate);
             let written = bundle.and_then(|bundle| {
-                bundle.with_revocation_list(response.revocation_list).write(&self.dir.file(name))
+                bundle
+                    .with_revocation_list(response.revocation_list)
+                    .write(&self.dir.file(name))
             });
             written.map_err(|error| format!("{name}: {error}"))?;
             tracing::info!(%name, "certificate renewed");
@@ -198,13 +236,17 @@ mod tests {
         certificates.dir.create().unwrap();
         // The second certificate belongs to a deleted application.
         for path in ["dc/a/gateway", "dc/a/application/old"] {
-            ca.bundle(path).write(&certificates.dir.file(&ca.name(path))).unwrap();
+            ca.bundle(path)
+                .write(&certificates.dir.file(&ca.name(path)))
+                .unwrap();
         }
         let resources =
             ResourceCache::from_resources(vec![data_center("a")], vec![host("a")], vec![], vec![]);
         let families = certificates.metrics(&resources);
         let [expiry, due] = families.each_ref().map(|family| {
-            let [(labels, seconds)] = family.series() else { panic!("{family:?}") };
+            let [(labels, seconds)] = family.series() else {
+                panic!("{family:?}")
+            };
             assert_eq!(labels, &vec![("identity", "gateway".to_owned())]);
             Duration::from_secs_f64(*seconds)
         });

@@ -28,7 +28,11 @@ pub(crate) struct Endpoint {
 
 impl Endpoint {
     pub(crate) fn new(client: Client) -> Self {
-        Self { client, in_flight: AtomicUsize::new(0), waiting_since: Mutex::default() }
+        Self {
+            client,
+            in_flight: AtomicUsize::new(0),
+            waiting_since: Mutex::default(),
+        }
     }
 
     pub(crate) fn url(&self) -> String {
@@ -38,7 +42,10 @@ impl Endpoint {
     /// Reserves a slot for a report, unless too many are in flight.
     pub(crate) fn try_reserve(&self) -> bool {
         let increment = |count: usize| (count < REPORTS_MAX).then_some(count + 1);
-        let reserved = self.in_flight.fetch_update(Ordering::AcqRel, Ordering::Acquire, increment).is_ok();
+        let reserved = self
+            .in_flight
+            .fetch_update(Ordering::AcqRel, Ordering::Acquire, increment)
+            .is_ok();
         if reserved {
             lock(&self.waiting_since).get_or_insert_with(Instant::now);
         }
@@ -52,7 +59,9 @@ impl Endpoint {
         report: &AgentReport,
         timing: &Timing,
     ) -> Result<AgentReply, String> {
-        let request = self.client.request(Method::POST, &format!("/v1/agents/{host}/report"));
+        let request = self
+            .client
+            .request(Method::POST, &format!("/v1/agents/{host}/report"));
         // Leases count from the send time, so a later response would grant almost nothing.
         let limit = Duration::from_millis(timing.lease_ms - timing.renew_ms);
         let result = request.timeout(limit).body(report).json().await;
@@ -70,8 +79,8 @@ impl Endpoint {
     /// Moves the watch to another server if this one has stalled, and returns whether it has.
     pub(crate) fn check_stalled(&self, now: Instant, timing: &Timing) -> bool {
         let limit = Duration::from_millis(timing.fresh_ms - timing.renew_ms);
-        let stalled =
-            lock(&self.waiting_since).is_some_and(|since| now.saturating_duration_since(since) > limit);
+        let stalled = lock(&self.waiting_since)
+            .is_some_and(|since| now.saturating_duration_since(since) > limit);
         if stalled {
             self.fail();
         }
@@ -89,7 +98,10 @@ mod tests {
     use super::*;
 
     fn endpoint() -> Endpoint {
-        Endpoint::new(Client::with_http(&[], dujiang_pki::plain_http_client().build().unwrap()))
+        Endpoint::new(Client::with_http(
+            &[],
+            dujiang_pki::plain_http_client().build().unwrap(),
+        ))
     }
 
     #[test]
@@ -107,6 +119,9 @@ mod tests {
         let later = Instant::now() + Duration::from_millis(1_001);
         assert!(!endpoint.check_stalled(later, &Timing::PATIENT));
         assert!(endpoint.check_stalled(later, &Timing::FAST));
-        assert!(!endpoint.check_stalled(later, &Timing::FAST), "the timeout restarts with the next report");
+        assert!(
+            !endpoint.check_stalled(later, &Timing::FAST),
+            "the timeout restarts with the next report"
+        );
     }
 }

@@ -38,15 +38,26 @@ fn outage_file(options: &Options) -> PathBuf {
 pub(crate) fn inject(options: &Options, fault: HostFault) -> io::Result<()> {
     tracing::warn!(?fault, "injecting the fault of a drill");
     match fault {
-        HostFault::KillPostmaster { unit } => processes::postmaster(&options.data, &options.dc, &unit)?
-            .ok_or_else(|| io::Error::other(format!("the database of {unit} is not running")))?
-            .kill(),
+        HostFault::KillPostmaster { unit } => {
+            processes::postmaster(&options.data, &options.dc, &unit)?
+                .ok_or_else(|| io::Error::other(format!("the database of {unit} is not running")))?
+                .kill()
+        }
         HostFault::PowerOff { operation, seconds } => {
             let (file, program) = (outage_file(options), options.program.clone());
-            files::write_json(&file, &Outage { operation, started_at: Timestamp::now(), seconds })?;
+            files::write_json(
+                &file,
+                &Outage {
+                    operation,
+                    started_at: Timestamp::now(),
+                    seconds,
+                },
+            )?;
             let restart = move || {
                 std::thread::sleep(HostFault::POWER_OFF_DELAY);
-                let error = Command::new(program).args(std::env::args_os().skip(1)).exec();
+                let error = Command::new(program)
+                    .args(std::env::args_os().skip(1))
+                    .exec();
                 tracing::error!(%error, "cannot re-execute the agent");
                 let _ = files::remove_file(&file);
             };
@@ -58,20 +69,34 @@ pub(crate) fn inject(options: &Options, fault: HostFault) -> io::Result<()> {
 /// If a power failure is recorded, kills the host's processes and waits until it is over or its drill is cancelled.
 pub(crate) async fn complete_power_failure(options: &Options, control: &Client) {
     let file = outage_file(options);
-    let Ok(Some(Outage { operation, started_at, seconds })) = files::read_json(&file) else { return };
+    let Ok(Some(Outage {
+        operation,
+        started_at,
+        seconds,
+    })) = files::read_json(&file)
+    else {
+        return;
+    };
     match processes::kill_all(&options.data, Some(&options.dc)) {
         Ok(killed) => tracing::warn!(operation, seconds, killed, "simulating a power failure"),
         Err(error) => tracing::error!(operation, %error, "cannot kill the host's processes"),
     }
-    while waitpid(None, Some(WaitPidFlag::WNOHANG)).is_ok_and(|status| status != WaitStatus::StillAlive) {}
-    let elapsed = Timestamp::now().duration_since(started_at).max(SignedDuration::ZERO).unsigned_abs();
+    while waitpid(None, Some(WaitPidFlag::WNOHANG))
+        .is_ok_and(|status| status != WaitStatus::StillAlive)
+    {}
+    let elapsed = Timestamp::now()
+        .duration_since(started_at)
+        .max(SignedDuration::ZERO)
+        .unsigned_abs();
     let remaining =
         (HostFault::POWER_OFF_DELAY + Duration::from_secs(seconds.into())).saturating_sub(elapsed);
     let cancelled = async {
         loop {
             sleep(POLL_INTERVAL).await;
             let drill = control.resources::<OperationSpec>().get(&operation).await;
-            if drill.is_ok_and(|drill| drill.status.abort.is_some() || drill.status.state.is_finished()) {
+            if drill
+                .is_ok_and(|drill| drill.status.abort.is_some() || drill.status.state.is_finished())
+            {
                 return;
             }
         }

@@ -27,12 +27,22 @@ pub(crate) fn data_center(name: &str) -> DataCenter {
     )
 }
 
-pub(crate) fn unit(name: &str, application: &str, home: &str, replicas: &[&str], slots: &[&str]) -> Unit {
+pub(crate) fn unit(
+    name: &str,
+    application: &str,
+    home: &str,
+    replicas: &[&str],
+    slots: &[&str],
+) -> Unit {
     let spec = json!({"application": application, "home": home, "replicas": replicas, "slots": slots,
         "durability": "synchronous", "port": 5401});
     let mut unit: Unit = resource(name, spec);
-    let placement = |dc| serde_json::from_value(json!({"host": dc, "port": 5401, "region": "r"})).unwrap();
-    unit.status.placement = replicas.iter().map(|dc| (dc.parse().unwrap(), placement(dc))).collect();
+    let placement =
+        |dc| serde_json::from_value(json!({"host": dc, "port": 5401, "region": "r"})).unwrap();
+    unit.status.placement = replicas
+        .iter()
+        .map(|dc| (dc.parse().unwrap(), placement(dc)))
+        .collect();
     unit
 }
 

@@ -93,7 +93,9 @@ impl ReplicaHandle {
     /// Publishes the opened replica for metrics, drift reports and jobs.
     pub(crate) fn set_replica(&self, replica: &Arc<Replica>, maintenance: &Arc<Maintenance>) {
         // Each task calls this once.
-        let _ = self.replica.set((Arc::downgrade(replica), Arc::downgrade(maintenance)));
+        let _ = self
+            .replica
+            .set((Arc::downgrade(replica), Arc::downgrade(maintenance)));
     }
 
     /// The replica, if it is open.
@@ -126,7 +128,10 @@ impl ReplicaHandle {
 
     /// The last observed state of PostgreSQL.
     pub(crate) fn process(&self) -> Option<Process> {
-        lock(&self.observation).local.as_ref().map(|local| local.process.clone())
+        lock(&self.observation)
+            .local
+            .as_ref()
+            .map(|local| local.process.clone())
     }
 
     /// True after the first observation attempt.
@@ -149,7 +154,9 @@ impl ReplicaHandle {
         report.error.clone_from(&lock(&self.observation).error);
         if let Some(replica) = self.replica() {
             report.drift = replica.drift();
-            report.drift.retain(|drift| Timestamp::now().duration_since(drift.at) < DRIFT_REPORTED);
+            report
+                .drift
+                .retain(|drift| Timestamp::now().duration_since(drift.at) < DRIFT_REPORTED);
             report.unverified = replica.unverified();
         }
         (report, renewal)
@@ -172,16 +179,22 @@ impl ReplicaHandle {
     /// Applies a grant without the task's help. A primary's lease counts only once the guard has accepted it. A
     /// standby's lease reaches the guard only at promotion, so that its expiry cannot stop a standby.
     pub(crate) async fn grant(&self, held: HeldLease) {
-        let is_primary = lock(&self.observation).local.as_ref().is_some_and(|local| match local.process {
-            Process::Primary { epoch, .. } => epoch == held.epoch,
-            _ => local.busy == Some(agent::PROMOTE) && local.epoch_seen == held.epoch,
-        });
+        let is_primary =
+            lock(&self.observation)
+                .local
+                .as_ref()
+                .is_some_and(|local| match local.process {
+                    Process::Primary { epoch, .. } => epoch == held.epoch,
+                    _ => local.busy == Some(agent::PROMOTE) && local.epoch_seen == held.epoch,
+                });
         if !is_primary {
             self.record_lease(held);
             return self.granted.notify_one();
         }
 
-        let Some(replica) = self.replica() else { return };
+        let Some(replica) = self.replica() else {
+            return;
+        };
         match replica.lease(held.until_ms).await {
             Ok(()) => self.record_lease(held),
             Err(error) => {
@@ -197,28 +210,50 @@ impl ReplicaHandle {
     }
 
     /// Handles a peer's promise request.
-    pub(crate) fn promise(&self, resources: &ResourceCache, request: &PromiseRequest) -> PromiseReply {
-        let observed =
-            lock(&self.observation).local.as_ref().map(|local| local.epoch_seen).or(self.persisted_epoch);
+    pub(crate) fn promise(
+        &self,
+        resources: &ResourceCache,
+        request: &PromiseRequest,
+    ) -> PromiseReply {
+        let observed = lock(&self.observation)
+            .local
+            .as_ref()
+            .map(|local| local.epoch_seen)
+            .or(self.persisted_epoch);
         // A unit from the cache file may be stale, so it is used only if the replica's last epoch is known.
         let min_epoch = observed.or(resources.synced.then_some(Epoch(0)));
         let unit = min_epoch.and_then(|min_epoch| {
-            resources.unit_on(&self.unit, &self.host).filter(|unit| unit.status.epoch >= min_epoch)
+            resources
+                .unit_on(&self.unit, &self.host)
+                .filter(|unit| unit.status.epoch >= min_epoch)
         });
         lock(&self.promises).request(unit.map(AsRef::as_ref), request, boottime_ms())
     }
 
-    fn with_view<R>(&self, resources: &ResourceCache, read: impl FnOnce(Option<AgentView>, &str) -> R) -> R {
+    fn with_view<R>(
+        &self,
+        resources: &ResourceCache,
+        read: impl FnOnce(Option<AgentView>, &str) -> R,
+    ) -> R {
         let now_ms = boottime_ms();
         let promises = *lock(&self.promises);
         let observed = lock(&self.observation);
-        let Some(mut local) = observed.local.clone() else { return read(None, &observed.reason) };
+        let Some(mut local) = observed.local.clone() else {
+            return read(None, &observed.reason);
+        };
         local.health.restarting = self.restart().is_restarting(now_ms);
         if let Process::Primary { healthy, .. } = &mut local.process {
             *healthy = now_ms < observed.healthy_until_ms;
         }
         let unit = resources.unit_on(&self.unit, &self.host).map(AsRef::as_ref);
-        let view = AgentView { dc: &self.dc, unit, local: &local, lease: self.lease(), promises, now_ms };
+        let view = AgentView {
+            dc: &self.dc,
+            unit,
+            local: &local,
+            lease: self.lease(),
+            promises,
+            now_ms,
+        };
         read(Some(view), &observed.reason)
     }
 }

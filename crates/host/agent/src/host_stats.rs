@@ -8,7 +8,10 @@ use procfs::{Current as _, LoadAverage};
 
 /// Current statistics, with the disk space of the file system that contains `dir`.
 pub(crate) fn read(dir: &Path) -> Option<HostStats> {
-    let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get).try_into().ok()?;
+    let cpus = std::thread::available_parallelism()
+        .map_or(1, std::num::NonZero::get)
+        .try_into()
+        .ok()?;
     let disk = statvfs(dir).ok()?;
     Some(HostStats {
         cpus,

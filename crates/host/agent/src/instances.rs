@@ -60,13 +60,33 @@ impl Instances {
 
     /// Starts, replaces and stops processes and Pods to match the resources.
     pub(crate) async fn apply(&mut self, resources: &ResourceCache, keyring: Option<&Keyring>) {
-        let Some(dc) = resources.data_centers.get(&self.options.dc).map(|dc| &dc.spec) else { return };
-        let Some(host) = resources.hosts.get(&self.options.host).map(|host| &host.spec) else { return };
+        let Some(dc) = resources
+            .data_centers
+            .get(&self.options.dc)
+            .map(|dc| &dc.spec)
+        else {
+            return;
+        };
+        let Some(host) = resources
+            .hosts
+            .get(&self.options.host)
+            .map(|host| &host.spec)
+        else {
+            return;
+        };
         let [gateway, telemetry] =
             [Role::Gateway, Role::Telemetry].map(|role| self.options.role_identity_file(role));
         let system = [
-            (self.gateway(host, dc, &gateway), host.socket(dc.gateway.port), gateway.exists()),
-            (self.telemetry(host, &telemetry), host.telemetry_address(), telemetry.exists()),
+            (
+                self.gateway(host, dc, &gateway),
+                host.socket(dc.gateway.port),
+                gateway.exists(),
+            ),
+            (
+                self.telemetry(host, &telemetry),
+                host.telemetry_address(),
+                telemetry.exists(),
+            ),
         ];
         self.system
             .apply(
@@ -81,38 +101,70 @@ impl Instances {
             )
             .await;
 
-        let (keys, platform) = (self.keys.borrow().clone(), self.options.identity.name().platform());
-        let on_sdk = resources.applications.iter().filter(|(_, application)| application.spec.sdk);
+        let (keys, platform) = (
+            self.keys.borrow().clone(),
+            self.options.identity.name().platform(),
+        );
+        let on_sdk = resources
+            .applications
+            .iter()
+            .filter(|(_, application)| application.spec.sdk);
         self.missing_keys = on_sdk
-            .filter_map(|(name, it)| Some((name.to_string(), keys.missing_keys(platform, &it.spec)?)))
+            .filter_map(|(name, it)| {
+                Some((name.to_string(), keys.missing_keys(platform, &it.spec)?))
+            })
             .collect();
         let units = self.update_units(host, dc, resources, &keys, keyring);
-        let view = HostView { options: &self.options, host, dc, resources, keyring, units: &units };
+        let view = HostView {
+            options: &self.options,
+            host,
+            dc,
+            resources,
+            keyring,
+            units: &units,
+        };
         self.caches.apply(&view).await;
 
         let services = LocalServices {
-            is_gateway_ready: self.system.report().get(GATEWAY).is_some_and(|gateway| gateway.ready),
+            is_gateway_ready: self
+                .system
+                .report()
+                .get(GATEWAY)
+                .is_some_and(|gateway| gateway.ready),
             caches: self.caches.report(),
         };
-        let (pods, processes) =
-            view.workloads(&services).into_iter().partition(|workload| workload.template.image.is_some());
+        let (pods, processes) = view
+            .workloads(&services)
+            .into_iter()
+            .partition(|workload| workload.template.image.is_some());
         self.pods.apply(&view, pods).await;
         self.processes.apply(&view, processes).await;
     }
 
     /// The status of each process and Pod.
     pub(crate) fn report(&self) -> BTreeMap<String, InstanceReport> {
-        let all = [self.system.report(), self.caches.report(), self.pods.report(), self.processes.report()];
+        let all = [
+            self.system.report(),
+            self.caches.report(),
+            self.pods.report(),
+            self.processes.report(),
+        ];
         let mut reports: BTreeMap<_, _> = all.into_iter().flatten().collect();
         for (name, report) in reports.iter_mut().filter(|(_, report)| report.ready) {
-            if let Some(reason) =
-                name.rsplit_once('-').and_then(|(application, _)| self.missing_keys.get(application))
+            if let Some(reason) = name
+                .rsplit_once('-')
+                .and_then(|(application, _)| self.missing_keys.get(application))
             {
                 (report.ready, report.note) = (false, reason.clone());
             }
         }
-        for (name, report) in reports.iter_mut().filter(|(_, report)| !report.ready && report.revision > 0) {
-            report.log_tail.get_or_insert_with(|| tail(&self.options.dir().join(format!("log/{name}.log"))));
+        for (name, report) in reports
+            .iter_mut()
+            .filter(|(_, report)| !report.ready && report.revision > 0)
+        {
+            report
+                .log_tail
+                .get_or_insert_with(|| tail(&self.options.dir().join(format!("log/{name}.log"))));
         }
         reports
     }
@@ -142,9 +194,22 @@ impl Instances {
             ("--listen", host.telemetry_address().to_string()),
             ("--identity", identity.display().to_string()),
         ];
-        args.extend(rest.into_iter().flat_map(|(name, value)| [name.to_owned(), value]));
-        args.extend(self.options.members.iter().map(|(dc, host)| format!("--member={dc}={host}")));
-        self.spec(TELEMETRY, args, host.telemetry_address(), Priority::Telemetry)
+        args.extend(
+            rest.into_iter()
+                .flat_map(|(name, value)| [name.to_owned(), value]),
+        );
+        args.extend(
+            self.options
+                .members
+                .iter()
+                .map(|(dc, host)| format!("--member={dc}={host}")),
+        );
+        self.spec(
+            TELEMETRY,
+            args,
+            host.telemetry_address(),
+            Priority::Telemetry,
+        )
     }
 
     fn gateway(&self, host: &HostSpec, dc: &DataCenterSpec, identity: &Path) -> Spec {
@@ -156,13 +221,28 @@ impl Instances {
             ("--admin", admin.to_string()),
             ("--identity", identity.display().to_string()),
             ("--threads", dc.gateway.threads.to_string()),
-            ("--cache", self.options.dir().join("gateway/routing.json").display().to_string()),
+            (
+                "--cache",
+                self.options
+                    .dir()
+                    .join("gateway/routing.json")
+                    .display()
+                    .to_string(),
+            ),
         ];
-        args.extend(rest.into_iter().flat_map(|(name, value)| [name.to_owned(), value]));
+        args.extend(
+            rest.into_iter()
+                .flat_map(|(name, value)| [name.to_owned(), value]),
+        );
         if dc.gateway.plain_http {
             args.push("--plain-http".to_owned());
         }
-        args.extend(dc.gateway.certificates.iter().map(|file| format!("--certificate={file}")));
+        args.extend(
+            dc.gateway
+                .certificates
+                .iter()
+                .map(|file| format!("--certificate={file}")),
+        );
         self.spec(GATEWAY, args, admin, Priority::Serving)
     }
 
@@ -187,17 +267,28 @@ impl Instances {
     ) -> UnitsFile {
         let platform = self.options.identity.name().platform();
         let applications = resources.applications.iter();
-        let issuers = applications
-            .filter_map(|(name, app)| Some((name.to_string(), keys.trusted(platform, name, &app.spec)?)));
-        let generation =
-            |unit: &_, role: &str| keyring.filter(|it| it.covers(unit)).map(|it| it.generation(unit, role));
-        let file =
-            units_file::build((&self.options.host, host), dc, resources, generation, issuers.collect());
+        let issuers = applications.filter_map(|(name, app)| {
+            Some((name.to_string(), keys.trusted(platform, name, &app.spec)?))
+        });
+        let generation = |unit: &_, role: &str| {
+            keyring
+                .filter(|it| it.covers(unit))
+                .map(|it| it.generation(unit, role))
+        };
+        let file = units_file::build(
+            (&self.options.host, host),
+            dc,
+            resources,
+            generation,
+            issuers.collect(),
+        );
         if self.units.as_ref() != Some(&file) {
             let path = self.options.dir().join("units.json");
             match files::write_json(&path, &file) {
                 Ok(()) => self.units = Some(file.clone()),
-                Err(error) => tracing::error!(path = %path.display(), %error, "cannot write the units file"),
+                Err(error) => {
+                    tracing::error!(path = %path.display(), %error, "cannot write the units file")
+                }
             }
         }
         file

@@ -63,14 +63,24 @@ pub enum JoinError {
 
 /// Generates a key, obtains the agent certificate of the token's host, and writes the bundle to the data directory.
 /// Trusts only control servers signed by the token's CA.
-pub async fn join(token: &JoinToken, control: &[String], data: &Path) -> Result<JoinReply, JoinError> {
+pub async fn join(
+    token: &JoinToken,
+    control: &[String],
+    data: &Path,
+) -> Result<JoinReply, JoinError> {
     let name = token.name();
     if token.not_after()? <= SystemTime::now() {
         return Err(JoinError::Expired(name.clone()));
     }
     let key = SigningRequest::new()?;
-    let reply =
-        send(control.to_vec(), &token.identity()?, &JoinRequest { request: key.pem().to_owned() }).await?;
+    let reply = send(
+        control.to_vec(),
+        &token.identity()?,
+        &JoinRequest {
+            request: key.pem().to_owned(),
+        },
+    )
+    .await?;
     let response = reply.certificate.clone();
     if response.ca_certificate != token.ca_certificate() {
         return Err(JoinError::WrongCa);
@@ -81,7 +91,8 @@ pub async fn join(token: &JoinToken, control: &[String], data: &Path) -> Result<
         return Err(JoinError::WrongIdentity(agent));
     }
     let dir = IdentityDir::of(data, &reply.host.dc);
-    dir.create().map_err(|source| JoinError::Write(dir.file(&agent), source))?;
+    dir.create()
+        .map_err(|source| JoinError::Write(dir.file(&agent), source))?;
     bundle.write(&dir.file(&agent))?;
     tracing::info!(token = %name, identity = %agent, "joined");
     Ok(reply)
@@ -98,7 +109,12 @@ async fn send(
     while Instant::now() < deadline {
         for endpoint in Client::new(&servers, identity)?.per_endpoint() {
             let server = endpoint.endpoint().to_owned();
-            match endpoint.request(Method::POST, "/v1/join").timeout(REQUEST_TIMEOUT).body(body).json().await
+            match endpoint
+                .request(Method::POST, "/v1/join")
+                .timeout(REQUEST_TIMEOUT)
+                .body(body)
+                .json()
+                .await
             {
                 Ok(reply) => return Ok(reply),
                 // The server is unreachable, is not the leader, or does not know the outcome.
@@ -111,7 +127,12 @@ async fn send(
                     servers.extend(leader.filter(|url| !servers.contains(url)));
                     last = format!("{server}: {cause}");
                 }
-                Err(error) => return Err(JoinError::Rejected { server, problem: error.to_string() }),
+                Err(error) => {
+                    return Err(JoinError::Rejected {
+                        server,
+                        problem: error.to_string(),
+                    });
+                }
             }
         }
         sleep(RETRY_DELAY).await;

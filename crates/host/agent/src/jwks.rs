@@ -47,7 +47,9 @@ struct CacheEntry {
 }
 
 fn issuer_of(platform: &PlatformId, spec: &ApplicationSpec) -> String {
-    spec.auth.as_ref().map_or_else(|| platform_issuer(platform), |auth| auth.issuer.clone())
+    spec.auth
+        .as_ref()
+        .map_or_else(|| platform_issuer(platform), |auth| auth.issuer.clone())
 }
 
 /// The cache file of an agent's data center.
@@ -73,16 +75,30 @@ impl JwksCache {
     ) -> Option<TrustedIssuer> {
         let issuer = issuer_of(platform, spec);
         let jwks = self.0.get(&issuer)?.jwks.clone();
-        let audience = spec.auth.as_ref().map_or_else(|| name.to_string(), |auth| auth.audience.clone());
-        Some(TrustedIssuer { issuer, audience, jwks })
+        let audience = spec
+            .auth
+            .as_ref()
+            .map_or_else(|| name.to_string(), |auth| auth.audience.clone());
+        Some(TrustedIssuer {
+            issuer,
+            audience,
+            jwks,
+        })
     }
 
     /// The reason why the application has no keys and therefore rejects every token.
-    pub(crate) fn missing_keys(&self, platform: &PlatformId, spec: &ApplicationSpec) -> Option<String> {
+    pub(crate) fn missing_keys(
+        &self,
+        platform: &PlatformId,
+        spec: &ApplicationSpec,
+    ) -> Option<String> {
         let issuer = issuer_of(platform, spec);
         let cause = match self.0.get(&issuer) {
             Some(entry) if !entry.jwks.keys.is_empty() => return None,
-            Some(entry) => entry.error.as_deref().unwrap_or("it is disabled in production; set spec.auth"),
+            Some(entry) => entry
+                .error
+                .as_deref()
+                .unwrap_or("it is disabled in production; set spec.auth"),
             None => "not fetched yet",
         };
         Some(format!("no token signing keys from {issuer}: {cause}"))
@@ -104,11 +120,23 @@ impl JwksCache {
         let entry = self.0.entry(issuer.to_owned()).or_default();
         match result {
             Ok(jwks) => {
-                let refreshed_at = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
-                *entry = CacheEntry { jwks, refreshed_at, error: None };
+                let refreshed_at = SystemTime::UNIX_EPOCH
+                    .elapsed()
+                    .unwrap_or_default()
+                    .as_secs_f64();
+                *entry = CacheEntry {
+                    jwks,
+                    refreshed_at,
+                    error: None,
+                };
             }
             Err(error) => {
-                tracing::warn!(issuer, error, cached_keys = entry.jwks.keys.len(), "JWKS refresh failed");
+                tracing::warn!(
+                    issuer,
+                    error,
+                    cached_keys = entry.jwks.keys.len(),
+                    "JWKS refresh failed"
+                );
                 entry.error = Some(error);
             }
         }
@@ -124,8 +152,13 @@ pub(crate) async fn refresh(
 ) {
     let platform = options.identity.name().platform();
     let issuers_in = |resources: &ResourceCache| -> BTreeMap<String, Option<AuthSpec>> {
-        let local = resources.applications.values().filter(|app| app.spec.data_centers.contains(&options.dc));
-        local.map(|app| (issuer_of(platform, &app.spec), app.spec.auth.clone())).collect()
+        let local = resources
+            .applications
+            .values()
+            .filter(|app| app.spec.data_centers.contains(&options.dc));
+        local
+            .map(|app| (issuer_of(platform, &app.spec), app.spec.auth.clone()))
+            .collect()
     };
     let mut retry_delay = RETRY_DELAY;
     loop {
@@ -152,9 +185,19 @@ pub(crate) async fn refresh(
         if let Ok(Err(error)) = spawn_blocking(move || files::write_json(&path, &snapshot)).await {
             tracing::error!(%error, "cannot write the JWKS cache");
         }
-        let due = Instant::now() + if failed { retry_delay } else { REFRESH_INTERVAL };
-        retry_delay = if failed { REFRESH_INTERVAL.min(retry_delay * 2) } else { RETRY_DELAY };
-        let changed = receiver.wait_for(|new| new.synced != current.synced || issuers_in(new) != issuers);
+        let due = Instant::now()
+            + if failed {
+                retry_delay
+            } else {
+                REFRESH_INTERVAL
+            };
+        retry_delay = if failed {
+            REFRESH_INTERVAL.min(retry_delay * 2)
+        } else {
+            RETRY_DELAY
+        };
+        let changed =
+            receiver.wait_for(|new| new.synced != current.synced || issuers_in(new) != issuers);
         if let Ok(Err(_)) = timeout_at(due, changed).await {
             return;
         }
@@ -166,31 +209,50 @@ async fn fetch_from_provider(auth: &AuthSpec) -> Result<Jwks, String> {
     let is_local = is_loopback_url(&auth.issuer);
     let client = match auth.ca_file.as_ref().filter(|_| !is_local) {
         Some(file) => {
-            let ca = tokio::fs::read_to_string(file).await.map_err(|error| format!("{file}: {error}"))?;
+            let ca = tokio::fs::read_to_string(file)
+                .await
+                .map_err(|error| format!("{file}: {error}"))?;
             anonymous_http_client(&ca).map_err(|error| format!("{file}: {error}"))?
         }
         None => plain_http_client().https_only(!is_local),
     };
-    let client = client.redirect(reqwest::redirect::Policy::none()).build().map_err(|error| chain(&error))?;
-    let url = format!("{}/.well-known/openid-configuration", auth.issuer.trim_end_matches('/'));
+    let client = client
+        .redirect(reqwest::redirect::Policy::none())
+        .build()
+        .map_err(|error| chain(&error))?;
+    let url = format!(
+        "{}/.well-known/openid-configuration",
+        auth.issuer.trim_end_matches('/')
+    );
     let discovery = get(&client, &url).await?;
     if discovery["issuer"] != auth.issuer.as_str() {
-        return Err(format!("{url} names the issuer {}; correct spec.auth.issuer", discovery["issuer"]));
+        return Err(format!(
+            "{url} names the issuer {}; correct spec.auth.issuer",
+            discovery["issuer"]
+        ));
     }
-    let jwks_uri = discovery["jwks_uri"].as_str().filter(|uri| !is_local || is_loopback_url(uri));
+    let jwks_uri = discovery["jwks_uri"]
+        .as_str()
+        .filter(|uri| !is_local || is_loopback_url(uri));
     let jwks_uri = jwks_uri.ok_or_else(|| format!("{url} has no usable jwks_uri"))?;
     let jwks = get_jwks(&client, jwks_uri).await?;
-    if jwks.keys.is_empty() { Err(format!("{jwks_uri} lists no keys")) } else { Ok(jwks) }
+    if jwks.keys.is_empty() {
+        Err(format!("{jwks_uri} lists no keys"))
+    } else {
+        Ok(jwks)
+    }
 }
 
 async fn get_jwks(client: &reqwest::Client, url: &str) -> Result<Jwks, String> {
-    serde_json::from_value(get(client, url).await?).map_err(|error| format!("{url} is not a JWKS: {error}"))
+    serde_json::from_value(get(client, url).await?)
+        .map_err(|error| format!("{url} is not a JWKS: {error}"))
 }
 
 async fn get(client: &reqwest::Client, url: &str) -> Result<Value, String> {
     let response = client.get(url).timeout(REQUEST_TIMEOUT).send().await;
-    let mut response =
-        response.and_then(reqwest::Response::error_for_status).map_err(|error| chain(&error))?;
+    let mut response = response
+        .and_then(reqwest::Response::error_for_status)
+        .map_err(|error| chain(&error))?;
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(|error| chain(&error))? {
         body.extend_from_slice(&chunk);
@@ -218,18 +280,28 @@ mod tests {
     fn keeps_keys_until_rotation_or_issuer_change() {
         let (platform, shop) = (PlatformId::new("p").unwrap(), AppId::new("shop").unwrap());
         let (local, external) = (application(None), application(Some("https://login")));
-        let keys = |kid: &str| Jwks { keys: vec![json!({"kid": kid})] };
+        let keys = |kid: &str| Jwks {
+            keys: vec![json!({"kid": kid})],
+        };
         let mut cache = JwksCache::default();
-        for (result, expected) in
-            [(Ok(keys("a")), "a"), (Err("timeout".to_owned()), "a"), (Ok(keys("b")), "b")]
-        {
+        for (result, expected) in [
+            (Ok(keys("a")), "a"),
+            (Err("timeout".to_owned()), "a"),
+            (Ok(keys("b")), "b"),
+        ] {
             cache.record("urn:dujiang:p", result);
-            assert_eq!(cache.trusted(&platform, &shop, &local).unwrap().jwks, keys(expected));
+            assert_eq!(
+                cache.trusted(&platform, &shop, &local).unwrap().jwks,
+                keys(expected)
+            );
             assert_eq!(cache.missing_keys(&platform, &local), None);
         }
         assert_eq!(cache.trusted(&platform, &shop, &external), None);
         cache.record("https://login", Err("timeout".to_owned()));
-        assert_eq!(cache.trusted(&platform, &shop, &external).unwrap().jwks, Jwks::default());
+        assert_eq!(
+            cache.trusted(&platform, &shop, &external).unwrap().jwks,
+            Jwks::default()
+        );
         let cause = cache.missing_keys(&platform, &external).unwrap();
         assert_eq!(cause, "no token signing keys from https://login: timeout");
     }
@@ -237,9 +309,17 @@ mod tests {
     #[tokio::test]
     async fn discovery_requires_the_exact_issuer() {
         let provider = TestProvider::start().await;
-        let auth = |issuer| AuthSpec { issuer, ..AuthSpec::default() };
-        assert_eq!(fetch_from_provider(&auth(provider.url.clone())).await, Ok(provider.issuer.jwks()));
-        let error = fetch_from_provider(&auth(format!("{}/", provider.url))).await.unwrap_err();
+        let auth = |issuer| AuthSpec {
+            issuer,
+            ..AuthSpec::default()
+        };
+        assert_eq!(
+            fetch_from_provider(&auth(provider.url.clone())).await,
+            Ok(provider.issuer.jwks())
+        );
+        let error = fetch_from_provider(&auth(format!("{}/", provider.url)))
+            .await
+            .unwrap_err();
         assert!(error.contains("correct spec.auth.issuer"), "{error}");
     }
 }

@@ -26,7 +26,11 @@ pub(crate) struct KeyringFile {
 impl KeyringFile {
     pub(crate) fn load(options: &Options) -> Self {
         let path = options.keyring_file();
-        Self { keyring: Keyring::read(&path).ok(), path, last_error: String::new() }
+        Self {
+            keyring: Keyring::read(&path).ok(),
+            path,
+            last_error: String::new(),
+        }
     }
 
     /// The keyring, once one was obtained.
@@ -42,14 +46,20 @@ impl KeyringFile {
         (host, dc): (&HostId, &DcId),
     ) {
         let suffices = |keyring: &Keyring| {
-            let mut local = resources.applications.iter().filter(|(_, it)| it.spec.data_centers.contains(dc));
+            let mut local = resources
+                .applications
+                .iter()
+                .filter(|(_, it)| it.spec.data_centers.contains(dc));
             local.all(|(name, _)| keyring.application_key(name).is_some())
                 && resources.units.iter().all(|(name, unit)| {
                     let application = &unit.spec.application;
-                    let has_sidecars =
-                        resources.applications.get(application).is_some_and(|it| it.spec.has_sidecars_in(dc));
+                    let has_sidecars = resources
+                        .applications
+                        .get(application)
+                        .is_some_and(|it| it.spec.has_sidecars_in(dc));
                     let is_local = unit.status.placement_on(host).is_some();
-                    let role = credential_name(application.as_str(), unit.status.password_generation);
+                    let role =
+                        credential_name(application.as_str(), unit.status.password_generation);
                     (!is_local || keyring.covers(name))
                         && !((is_local || has_sidecars) && keyring.password(name, &role).is_empty())
                 })
@@ -68,7 +78,9 @@ impl KeyringFile {
     }
 
     async fn fetch(&self, control: &Client) -> Result<Keyring, String> {
-        let request = control.request(Method::GET, "/v1/keyring").timeout(RESPONSE_TIMEOUT);
+        let request = control
+            .request(Method::GET, "/v1/keyring")
+            .timeout(RESPONSE_TIMEOUT);
         let keys: HostKeys = request.json().await.map_err(|error| chain(&error))?;
         let path = self.path.clone();
         let write = tokio::task::spawn_blocking(move || {

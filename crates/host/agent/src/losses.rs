@@ -17,12 +17,17 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// The unit's loss manifests in a data center's directory, by path. Blocks on the disk.
 pub fn loss_manifests(dir: &Path, unit: &UnitId) -> io::Result<BTreeMap<PathBuf, LossManifest>> {
     let mut manifests = BTreeMap::new();
-    for entry in
-        files::if_exists(dir.join(format!("units/{unit}/diverged-wal")).read_dir())?.into_iter().flatten()
+    for entry in files::if_exists(dir.join(format!("units/{unit}/diverged-wal")).read_dir())?
+        .into_iter()
+        .flatten()
     {
         let archive = entry?.path();
         // A `.new` directory is still being written.
-        if archive.is_dir() && archive.extension().is_none_or(|extension| extension != "new") {
+        if archive.is_dir()
+            && archive
+                .extension()
+                .is_none_or(|extension| extension != "new")
+        {
             let file = archive.join(LOSSES_FILE);
             manifests.extend(files::read_json(&file)?.map(|manifest| (file, manifest)));
         }
@@ -36,15 +41,20 @@ pub(crate) async fn response_journal(dir: &Path) -> io::Result<Body> {
     for path in [&current, &current.with_extension(ROTATED_EXTENSION)] {
         journals.extend(files::if_exists(File::open(path).await)?);
     }
-    Ok(Body::from_stream(stream::try_unfold(journals, |mut journals| async move {
-        let Some(journal) = journals.last_mut() else { return io::Result::Ok(None) };
-        let mut chunk = Vec::with_capacity(CHUNK_BYTES);
-        if journal.read_buf(&mut chunk).await? == 0 {
-            journals.pop();
-            chunk.push(b'\n');
-        }
-        Ok(Some((Bytes::from(chunk), journals)))
-    })))
+    Ok(Body::from_stream(stream::try_unfold(
+        journals,
+        |mut journals| async move {
+            let Some(journal) = journals.last_mut() else {
+                return io::Result::Ok(None);
+            };
+            let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+            if journal.read_buf(&mut chunk).await? == 0 {
+                journals.pop();
+                chunk.push(b'\n');
+            }
+            Ok(Some((Bytes::from(chunk), journals)))
+        },
+    )))
 }
 
 #[cfg(test)]
@@ -63,16 +73,23 @@ mod tests {
             std::fs::write(path, text).unwrap();
         };
         assert!(loss_manifests(dir.path(), &unit).unwrap().is_empty());
-        let end = Position { timeline: 2, flushed: Lsn(9) };
-        let manifest =
-            json!({"unit": unit, "dc": "a", "fork": Lsn(1), "end": end, "transactions": 4, "rows": {}});
-        write("units/unit-1/diverged-wal/1/losses.json", &manifest.to_string());
+        let end = Position {
+            timeline: 2,
+            flushed: Lsn(9),
+        };
+        let manifest = json!({"unit": unit, "dc": "a", "fork": Lsn(1), "end": end, "transactions": 4, "rows": {}});
+        write(
+            "units/unit-1/diverged-wal/1/losses.json",
+            &manifest.to_string(),
+        );
         write("units/unit-1/diverged-wal/2.new/losses.json", "partial");
         assert_eq!(loss_manifests(dir.path(), &unit).unwrap().len(), 1);
 
         write("gateway/responses.older.jsonl", "truncated");
         write("gateway/responses.jsonl", "current\n");
-        let body = axum::body::to_bytes(response_journal(dir.path()).await.unwrap(), 100).await.unwrap();
+        let body = axum::body::to_bytes(response_journal(dir.path()).await.unwrap(), 100)
+            .await
+            .unwrap();
         assert_eq!(body, "truncated\ncurrent\n\n");
     }
 }

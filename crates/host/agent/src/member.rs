@@ -32,7 +32,10 @@ const CERTIFICATE_POLL: Duration = Duration::from_millis(250);
 
 /// The peer URL of the etcd member on `host`.
 pub fn peer_url(host: IpAddr) -> String {
-    format!("https://{}", SocketAddr::new(host, HostSpec::PORT_ETCD_PEER))
+    format!(
+        "https://{}",
+        SocketAddr::new(host, HostSpec::PORT_ETCD_PEER)
+    )
 }
 
 /// The URL at which a host's etcd member serves clients.
@@ -53,10 +56,18 @@ impl Member {
     /// Starts or adopts etcd and, given a client for its readiness probe, a control server. Returns `None` if this data
     /// center is not a member.
     pub(crate) fn start(options: &Options, control_probe: Option<reqwest::Client>) -> Option<Self> {
-        let processes = Processes { options: options.clone(), host: *options.members.get(&options.dc)? };
-        let control = control_probe.map(|client| ProcessSupervisor::start(processes.control(), client));
+        let processes = Processes {
+            options: options.clone(),
+            host: *options.members.get(&options.dc)?,
+        };
+        let control =
+            control_probe.map(|client| ProcessSupervisor::start(processes.control(), client));
         let (stop_etcd, stop) = oneshot::channel();
-        Some(Self { etcd: tokio::spawn(supervise_etcd(processes, stop)), stop_etcd, control })
+        Some(Self {
+            etcd: tokio::spawn(supervise_etcd(processes, stop)),
+            stop_etcd,
+            control,
+        })
     }
 
     /// Stops the control server, then etcd.
@@ -118,7 +129,11 @@ impl Processes {
     fn etcd(&self, files: &EtcdFiles) -> Spec {
         let own_client = client_url(self.host);
         let initial = self.options.initial_members.as_ref();
-        let state = if initial.is_some_and(|members| members.len() > 1) { "existing" } else { "new" };
+        let state = if initial.is_some_and(|members| members.len() > 1) {
+            "existing"
+        } else {
+            "new"
+        };
         let cluster: Vec<String> = initial
             .unwrap_or(&self.options.members)
             .iter()
@@ -126,7 +141,10 @@ impl Processes {
             .collect();
         let args = [
             ("--name", self.options.dc.to_string()),
-            ("--data-dir", self.options.dir().join("etcd").display().to_string()),
+            (
+                "--data-dir",
+                self.options.dir().join("etcd").display().to_string(),
+            ),
             ("--listen-client-urls", own_client.clone()),
             ("--advertise-client-urls", own_client.clone()),
             ("--listen-peer-urls", peer_url(self.host)),
@@ -141,11 +159,17 @@ impl Processes {
             ("--quota-backend-bytes", STORE_BYTES_MAX.to_string()),
             ("--log-level", "warn".to_owned()),
         ];
-        let args = args.into_iter().flat_map(|(name, value)| [name.to_owned(), value]);
+        let args = args
+            .into_iter()
+            .flat_map(|(name, value)| [name.to_owned(), value]);
         // Pre-vote keeps a partitioned member from deposing the leader.
-        let args = args.chain(["--pre-vote".to_owned()]).chain(files.member_options()).collect();
+        let args = args
+            .chain(["--pre-vote".to_owned()])
+            .chain(files.member_options())
+            .collect();
         let ready = format!("{own_client}/health");
-        self.options.process("etcd", ETCD.into(), args, ready, Priority::Critical)
+        self.options
+            .process("etcd", ETCD.into(), args, ready, Priority::Critical)
     }
 
     fn control(&self) -> Spec {
@@ -169,6 +193,7 @@ impl Processes {
         args.extend(certificate.map(|file| format!("--console-certificate={}", file.display())));
         let ready = format!("https://{listen}/readyz");
         let program = self.options.program.clone();
-        self.options.process("control", program, args, ready, Priority::Critical)
+        self.options
+            .process("control", program, args, ready, Priority::Critical)
     }
 }

@@ -18,32 +18,56 @@ use crate::cache::ResourceCache;
 use crate::handle::ReplicaHandle;
 
 /// Name, help text and value of a per-unit gauge. An unknown value is not exported.
-type UnitGauge = (&'static str, &'static str, fn(&ReplicaReport) -> Option<u64>);
+type UnitGauge = (
+    &'static str,
+    &'static str,
+    fn(&ReplicaReport) -> Option<u64>,
+);
 
 const GAUGES: [UnitGauge; 7] = [
-    ("dujiang_agent_primary", "1 if the local replica is the unit's primary", |r| {
-        Some(matches!(r.state, ReplicaState::Primary { .. }).into())
-    }),
-    ("dujiang_agent_accepting_connections", "1 if the local primary accepts application connections", |r| {
-        Some(matches!(r.state, ReplicaState::Primary { open: true, .. }).into())
-    }),
-    ("dujiang_agent_replica_damaged", "1 if a file of the replica is damaged", |r| {
-        Some(r.health.damage.is_some().into())
-    }),
-    ("dujiang_agent_replica_recent_rebuilds", "Rebuilds completed in the last hour", |r| {
-        r.health.recent_rebuilds.try_into().ok()
-    }),
-    ("dujiang_agent_replay_paused", "1 if WAL replay is paused or delayed", |r| {
-        Some((r.health.replay?.mode != ReplayMode::Running).into())
-    }),
-    ("dujiang_agent_replay_lag_bytes", "WAL received but not replayed", |r| Some(r.health.replay?.lag_bytes)),
-    ("dujiang_agent_replay_lag_seconds", "Time for which received WAL has awaited replay", |r| {
-        Some(r.health.replay?.lag_ms / 1000)
-    }),
+    (
+        "dujiang_agent_primary",
+        "1 if the local replica is the unit's primary",
+        |r| Some(matches!(r.state, ReplicaState::Primary { .. }).into()),
+    ),
+    (
+        "dujiang_agent_accepting_connections",
+        "1 if the local primary accepts application connections",
+        |r| Some(matches!(r.state, ReplicaState::Primary { open: true, .. }).into()),
+    ),
+    (
+        "dujiang_agent_replica_damaged",
+        "1 if a file of the replica is damaged",
+        |r| Some(r.health.damage.is_some().into()),
+    ),
+    (
+        "dujiang_agent_replica_recent_rebuilds",
+        "Rebuilds completed in the last hour",
+        |r| r.health.recent_rebuilds.try_into().ok(),
+    ),
+    (
+        "dujiang_agent_replay_paused",
+        "1 if WAL replay is paused or delayed",
+        |r| Some((r.health.replay?.mode != ReplayMode::Running).into()),
+    ),
+    (
+        "dujiang_agent_replay_lag_bytes",
+        "WAL received but not replayed",
+        |r| Some(r.health.replay?.lag_bytes),
+    ),
+    (
+        "dujiang_agent_replay_lag_seconds",
+        "Time for which received WAL has awaited replay",
+        |r| Some(r.health.replay?.lag_ms / 1000),
+    ),
 ];
 
 /// Name, help text and value of a time that a primary exports, as 0 if there is none.
-type BackupGauge = (&'static str, &'static str, fn(&BackupStatus) -> Option<Timestamp>);
+type BackupGauge = (
+    &'static str,
+    &'static str,
+    fn(&BackupStatus) -> Option<Timestamp>,
+);
 
 const BACKUP_GAUGES: [BackupGauge; 3] = [
     (
@@ -79,14 +103,26 @@ impl Metrics {
         let (gauge, counter) = (MetricFamily::gauge, MetricFamily::counter);
         let mut gauges = GAUGES.map(|(name, help, _)| gauge(name, help));
         let mut backups = BACKUP_GAUGES.map(|(name, help, _)| gauge(name, help));
-        let mut failing =
-            gauge("dujiang_agent_backup_failing", "1 if WAL archiving or the last backup has failed");
-        let mut lag = gauge("dujiang_agent_standby_lag_bytes", "Replication lag of a standby");
-        let mut lease_lost =
-            gauge("dujiang_agent_lease_lost_timestamp_seconds", "Unix time of the last lease expiry, or 0");
-        let mut drift = counter("dujiang_agent_config_drift", "Detected overrides of a protected setting");
-        let mut drift_at =
-            gauge("dujiang_agent_config_drift_timestamp_seconds", "Unix time of the last detected override");
+        let mut failing = gauge(
+            "dujiang_agent_backup_failing",
+            "1 if WAL archiving or the last backup has failed",
+        );
+        let mut lag = gauge(
+            "dujiang_agent_standby_lag_bytes",
+            "Replication lag of a standby",
+        );
+        let mut lease_lost = gauge(
+            "dujiang_agent_lease_lost_timestamp_seconds",
+            "Unix time of the last lease expiry, or 0",
+        );
+        let mut drift = counter(
+            "dujiang_agent_config_drift",
+            "Detected overrides of a protected setting",
+        );
+        let mut drift_at = gauge(
+            "dujiang_agent_config_drift_timestamp_seconds",
+            "Unix time of the last detected override",
+        );
         for (unit, handle) in handles {
             let (report, replica) = (handle.report(resources).0, handle.replica());
             let unit = || ("unit", unit.to_string());
@@ -96,30 +132,48 @@ impl Metrics {
                 }
             }
             if let ReplicaState::Primary { standbys, .. } = report.state {
-                let status = handle.maintenance().and_then(|it| it.report()?.backups).unwrap_or_default();
+                let status = handle
+                    .maintenance()
+                    .and_then(|it| it.report()?.backups)
+                    .unwrap_or_default();
                 for (family, (_, _, time)) in backups.iter_mut().zip(BACKUP_GAUGES) {
-                    family.add(vec![unit()], time(&status).map_or(0, Timestamp::as_second) as f64);
+                    family.add(
+                        vec![unit()],
+                        time(&status).map_or(0, Timestamp::as_second) as f64,
+                    );
                 }
                 failing.add(vec![unit()], status.error.is_some().into());
                 for (dc, standby) in standbys {
-                    lag.add(vec![unit(), ("standby", dc.to_string())], standby.lag_bytes as f64);
+                    lag.add(
+                        vec![unit(), ("standby", dc.to_string())],
+                        standby.lag_bytes as f64,
+                    );
                 }
             }
-            let lost = replica.as_ref().and_then(|r| r.lease_lost()?.duration_since(UNIX_EPOCH).ok());
+            let lost = replica
+                .as_ref()
+                .and_then(|r| r.lease_lost()?.duration_since(UNIX_EPOCH).ok());
             lease_lost.add(vec![unit()], lost.unwrap_or_default().as_secs() as f64);
             // One series per unit starts at zero, so that "no drift" differs from "not scraped".
             let mut settings = BTreeMap::from([("synchronous_standby_names".to_owned(), (0, 0))]);
             let detected = replica.iter().flat_map(|replica| replica.drift());
-            settings.extend(detected.map(|drift| (drift.setting, (drift.count, drift.at.as_second()))));
+            settings
+                .extend(detected.map(|drift| (drift.setting, (drift.count, drift.at.as_second()))));
             for (setting, (count, at)) in settings {
                 drift.add(vec![unit(), ("setting", setting.clone())], count as f64);
                 drift_at.add(vec![unit(), ("setting", setting)], at as f64);
             }
         }
-        let sent = counter("dujiang_agent_reports_sent", "Reports accepted by the control plane leader")
-            .with_value(self.reports_sent.get() as f64);
-        let failed = counter("dujiang_agent_reports_failed", "Reports sent while no leader was responding")
-            .with_value(self.reports_failed.get() as f64);
+        let sent = counter(
+            "dujiang_agent_reports_sent",
+            "Reports accepted by the control plane leader",
+        )
+        .with_value(self.reports_sent.get() as f64);
+        let failed = counter(
+            "dujiang_agent_reports_failed",
+            "Reports sent while no leader was responding",
+        )
+        .with_value(self.reports_failed.get() as f64);
         gauges
             .into_iter()
             .chain(backups)

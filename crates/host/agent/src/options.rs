@@ -42,9 +42,18 @@ pub struct Options {
 
 impl Options {
     /// Options without control plane members, with the current executable as `dujiang`.
-    pub fn new(dc: DcId, control: Vec<String>, data: PathBuf, identity: Identity) -> io::Result<Self> {
+    pub fn new(
+        dc: DcId,
+        control: Vec<String>,
+        data: PathBuf,
+        identity: Identity,
+    ) -> io::Result<Self> {
         let program = std::env::current_exe()?;
-        let host = identity.name().host().cloned().unwrap_or_else(|| HostId::from(&dc));
+        let host = identity
+            .name()
+            .host()
+            .cloned()
+            .unwrap_or_else(|| HostId::from(&dc));
         Ok(Self {
             dc,
             host,
@@ -76,12 +85,20 @@ impl Options {
 
     /// The certificate bundle of a local role.
     pub(crate) fn role_identity_file(&self, role: Role) -> PathBuf {
-        self.identity_file(&SpiffeId::in_dc(self.identity.name().platform(), &self.dc, role))
+        self.identity_file(&SpiffeId::in_dc(
+            self.identity.name().platform(),
+            &self.dc,
+            role,
+        ))
     }
 
     /// The certificate bundle of an application.
     pub(crate) fn application_identity_file(&self, name: &AppId) -> PathBuf {
-        self.identity_file(&SpiffeId::application(self.identity.name().platform(), &self.dc, name))
+        self.identity_file(&SpiffeId::application(
+            self.identity.name().platform(),
+            &self.dc,
+            name,
+        ))
     }
 
     /// The file with the host's database passwords.
@@ -107,13 +124,31 @@ impl Options {
         priority: Priority,
     ) -> Spec {
         let (dir, env) = (self.dir(), self.env());
-        let (log, record) = (dir.join(format!("log/{name}.log")), dir.join(format!("run/{name}.json")));
-        Spec { name: name.to_owned(), program, args, env, dir, log, record, ready: Some(ready), priority }
+        let (log, record) = (
+            dir.join(format!("log/{name}.log")),
+            dir.join(format!("run/{name}.json")),
+        );
+        Spec {
+            name: name.to_owned(),
+            program,
+            args,
+            env,
+            dir,
+            log,
+            record,
+            ready: Some(ready),
+            priority,
+        }
     }
 }
 
-pub(crate) fn mtls_client(identity: &Identity, allowed: AllowedPeers) -> Result<reqwest::Client, AgentError> {
-    Ok(http_client(identity, allowed)?.connect_timeout(CONNECT_TIMEOUT).build()?)
+pub(crate) fn mtls_client(
+    identity: &Identity,
+    allowed: AllowedPeers,
+) -> Result<reqwest::Client, AgentError> {
+    Ok(http_client(identity, allowed)?
+        .connect_timeout(CONNECT_TIMEOUT)
+        .build()?)
 }
 
 /// The directory with a data center's certificate bundles.

@@ -39,9 +39,15 @@ const PROMOTION_EXTRA_BYTES: u64 = 64 << 20;
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 
 /// Starts the requested check in the background.
-pub(crate) fn start(shared: Arc<Shared>, resources: watch::Receiver<ResourceCache>, request: PreflightCheck) {
+pub(crate) fn start(
+    shared: Arc<Shared>,
+    resources: watch::Receiver<ResourceCache>,
+    request: PreflightCheck,
+) {
     let runner = Arc::clone(&shared.preflight);
-    runner.start(request.clone(), async move { Box::pin(run_check(&shared, &resources, &request)).await });
+    runner.start(request.clone(), async move {
+        Box::pin(run_check(&shared, &resources, &request)).await
+    });
 }
 
 async fn run_check(
@@ -53,23 +59,30 @@ async fn run_check(
     let (spec, unit) = {
         let resources = resources.borrow();
         (
-            resources.replica(&request.unit, dc).map(|(host, address)| (host.clone(), address)),
+            resources
+                .replica(&request.unit, dc)
+                .map(|(host, address)| (host.clone(), address)),
             resources.units.get(&request.unit).cloned(),
         )
     };
     shared.preflight.set_step("checking certificates");
     let certificates = match (&spec, &unit) {
-        (Some((host, database)), Some(unit)) => check_certificates(shared, host, *database, unit).await,
+        (Some((host, database)), Some(unit)) => {
+            check_certificates(shared, host, *database, unit).await
+        }
         _ => Vec::new(),
     };
     let test_promotion = match (request.test_promotion, shared.handles().get(&request.unit)) {
         (false, _) => None,
-        (true, None) => {
-            Some(TestPromotion::Rejected { reason: format!("{dc} holds no replica of {}", request.unit) })
-        }
+        (true, None) => Some(TestPromotion::Rejected {
+            reason: format!("{dc} holds no replica of {}", request.unit),
+        }),
         (true, Some(handle)) => Some(run_test_promotion(shared, resources, handle).await),
     };
-    Findings { certificates, test_promotion }
+    Findings {
+        certificates,
+        test_promotion,
+    }
 }
 
 /// Probes the certificate of each local process that a failover of the unit needs.
@@ -83,9 +96,20 @@ async fn check_certificates(
     let local = |role| AllowedPeers::roles(&[role]).within(&shared.options.dc);
     let connector = |role| Connector::new(own, local(role));
     let mut certificates = vec![
-        check_certificate("agent", connector(Role::Agent), spec.agent_address(), Protocol::Tls).await,
-        check_certificate("gateway", connector(Role::Gateway), spec.gateway_admin_address(), Protocol::Tls)
-            .await,
+        check_certificate(
+            "agent",
+            connector(Role::Agent),
+            spec.agent_address(),
+            Protocol::Tls,
+        )
+        .await,
+        check_certificate(
+            "gateway",
+            connector(Role::Gateway),
+            spec.gateway_admin_address(),
+            Protocol::Tls,
+        )
+        .await,
         check_certificate(
             "database",
             Connector::to_database(own, &shared.options.dc),
@@ -95,10 +119,23 @@ async fn check_certificates(
         .await,
     ];
     let prefix = format!("{}-", unit.spec.application);
-    let is_instance = |name: &str| name.strip_prefix(&prefix).is_some_and(|rest| rest.parse::<u16>().is_ok());
-    for (name, instance) in shared.instances().into_iter().filter(|(name, _)| is_instance(name)) {
+    let is_instance = |name: &str| {
+        name.strip_prefix(&prefix)
+            .is_some_and(|rest| rest.parse::<u16>().is_ok())
+    };
+    for (name, instance) in shared
+        .instances()
+        .into_iter()
+        .filter(|(name, _)| is_instance(name))
+    {
         certificates.push(
-            check_certificate(&name, connector(Role::Application), instance.address, Protocol::Tls).await,
+            check_certificate(
+                &name,
+                connector(Role::Application),
+                instance.address,
+                Protocol::Tls,
+            )
+            .await,
         );
     }
     certificates
@@ -120,7 +157,12 @@ async fn check_certificate(
     let result = match connector {
         Ok(connector) => timeout(HANDSHAKE_TIMEOUT, handshake(&connector, address, protocol))
             .await
-            .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "handshake timed out"))),
+            .unwrap_or_else(|_| {
+                Err(io::Error::new(
+                    io::ErrorKind::TimedOut,
+                    "handshake timed out",
+                ))
+            }),
         Err(error) => Err(io::Error::other(error)),
     };
     let subject = subject.to_owned();
@@ -140,12 +182,19 @@ async fn check_certificate(
     }
 }
 
-async fn handshake(connector: &Connector, address: SocketAddr, protocol: Protocol) -> io::Result<Peer> {
+async fn handshake(
+    connector: &Connector,
+    address: SocketAddr,
+    protocol: Protocol,
+) -> io::Result<Peer> {
     let mut stream = TcpStream::connect(address).await?;
     if let Protocol::Postgres = protocol {
         stream.write_all(&SSL_REQUEST).await?;
         if stream.read_u8().await? != b'S' {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "the server does not support TLS"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "the server does not support TLS",
+            ));
         }
     }
     connector.probe(address.ip(), stream).await
@@ -162,7 +211,9 @@ async fn run_test_promotion(
 ) -> TestPromotion {
     let unit = resources.borrow().units.get(&handle.unit).cloned();
     let Some(unit) = unit else {
-        return TestPromotion::Rejected { reason: format!("unit {} was not found", handle.unit) };
+        return TestPromotion::Rejected {
+            reason: format!("unit {} was not found", handle.unit),
+        };
     };
     if let Err(reason) = may_test_promote(&unit, &handle.dc, handle.process().as_ref()) {
         return TestPromotion::Rejected { reason };
@@ -173,11 +224,19 @@ async fn run_test_promotion(
     let cancelled = cancellation(shared, resources, &handle.unit, &unit);
     let progress = |step: &str| shared.preflight.set_step(step);
     // The epoch of a real failover also exercises the placeholder histories of skipped timelines.
-    match test_promotion::promote_copy(handle.settings(), unit.status.epoch.next(), cancelled, progress).await
+    match test_promotion::promote_copy(
+        handle.settings(),
+        unit.status.epoch.next(),
+        cancelled,
+        progress,
+    )
+    .await
     {
         Ok(promoted) => TestPromotion::Promoted(promoted),
         Err(PostgresError::Cancelled(reason)) => TestPromotion::Rejected { reason },
-        Err(error) => TestPromotion::Failed { reason: error.chain() },
+        Err(error) => TestPromotion::Failed {
+            reason: error.chain(),
+        },
     }
 }
 
@@ -190,7 +249,9 @@ async fn check_disk_space(shared: &Shared, settings: &Settings) -> Result<(), St
         .flatten();
     let size = size.map_err(|error| format!("cannot measure the replica's size: {error}"))?;
     let host = host_stats::read(&shared.options.data).ok_or("cannot read the free disk space")?;
-    let needed = size.saturating_add(PROMOTION_EXTRA_BYTES).saturating_add(required_disk_bytes(&host));
+    let needed = size
+        .saturating_add(PROMOTION_EXTRA_BYTES)
+        .saturating_add(required_disk_bytes(&host));
     if host.disk_free_bytes < needed {
         let (free, needed) = (host.disk_free_bytes >> 20, needed >> 20);
         return Err(format!(

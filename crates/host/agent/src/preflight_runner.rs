@@ -29,9 +29,13 @@ impl PreflightRunner {
         check: impl Future<Output = Findings> + Send + 'static,
     ) {
         let mut latest = lock(&self.latest);
-        let in_progress = latest.as_ref().is_some_and(|latest| latest.findings.is_none());
+        let in_progress = latest
+            .as_ref()
+            .is_some_and(|latest| latest.findings.is_none());
         if in_progress
-            || latest.as_ref().is_some_and(|latest| latest.id == request.id)
+            || latest
+                .as_ref()
+                .is_some_and(|latest| latest.id == request.id)
             || *self.closing.borrow()
         {
             return;

@@ -63,7 +63,10 @@ pub struct Process {
 impl Process {
     /// Sends a signal, unless the process has exited.
     pub fn signal(&self, signal: Signal) -> io::Result<()> {
-        match self.is_alive().then(|| kill(Pid::from_raw(self.pid), signal)) {
+        match self
+            .is_alive()
+            .then(|| kill(Pid::from_raw(self.pid), signal))
+        {
             Some(Err(error)) if error != Errno::ESRCH => Err(error.into()),
             _ => Ok(()),
         }
@@ -75,7 +78,10 @@ impl Process {
         self.signal(Signal::SIGKILL)?;
         while self.is_alive() {
             if Instant::now() > deadline {
-                return Err(io::Error::other(format!("process {} survived SIGKILL", self.pid)));
+                return Err(io::Error::other(format!(
+                    "process {} survived SIGKILL",
+                    self.pid
+                )));
             }
             std::thread::sleep(POLL_INTERVAL);
         }
@@ -84,7 +90,8 @@ impl Process {
 
     /// Whether the process is still running.
     pub fn is_alive(&self) -> bool {
-        proc::stat(self.pid).is_ok_and(|stat| stat.is_alive() && stat.start_ticks == self.start_ticks)
+        proc::stat(self.pid)
+            .is_ok_and(|stat| stat.is_alive() && stat.start_ticks == self.start_ticks)
     }
 
     /// The command line, which PostgreSQL replaces with a status.
@@ -99,31 +106,47 @@ impl Process {
 /// or its parent. The supervisor is recognized by its lock file.
 pub fn find(data: &Path, dc: Option<&DcId>) -> io::Result<Vec<Process>> {
     let data = fs::canonicalize(data)?;
-    let mut stats: BTreeMap<_, _> =
-        proc::pids()?.into_iter().filter_map(|pid| Some((pid, proc::stat(pid).ok()?))).collect();
+    let mut stats: BTreeMap<_, _> = proc::pids()?
+        .into_iter()
+        .filter_map(|pid| Some((pid, proc::stat(pid).ok()?)))
+        .collect();
     stats.retain(|_, stat| stat.is_alive());
     let mut ancestor = std::process::id().cast_signed();
     while let Some(stat) = stats.remove(&ancestor) {
         ancestor = stat.parent;
     }
-    let mut pending: Vec<_> = stats.keys().filter_map(|pid| membership(*pid, &data)).collect();
+    let mut pending: Vec<_> = stats
+        .keys()
+        .filter_map(|pid| membership(*pid, &data))
+        .collect();
     if let Some(dc) = dc {
         pending.retain(|(_, member_of)| member_of.as_deref() == Some(dc.as_str()));
     } else {
         let lock = fs::read_to_string(data.join("run/supervisor.lock")).unwrap_or_default();
         // The file can be stale, and its PID reused.
-        let supervisor = lock.trim().parse().ok().filter(|pid| classify(*pid, 0) == Kind::Supervisor);
+        let supervisor = lock
+            .trim()
+            .parse()
+            .ok()
+            .filter(|pid| classify(*pid, 0) == Kind::Supervisor);
         pending.extend(supervisor.map(|pid| (pid, None)));
     }
     let mut processes = Vec::new();
     while let Some((pid, dc)) = pending.pop() {
-        let Some(stat) = stats.remove(&pid) else { continue };
+        let Some(stat) = stats.remove(&pid) else {
+            continue;
+        };
         // The supervisor's children belong to different data centers and identify themselves.
         if dc.is_some() {
             let children = stats.iter().filter(|(_, child)| child.parent == pid);
             pending.extend(children.map(|(child, _)| (*child, dc.clone())));
         }
-        processes.push(Process { pid, kind: classify(pid, stat.parent), dc, start_ticks: stat.start_ticks });
+        processes.push(Process {
+            pid,
+            kind: classify(pid, stat.parent),
+            dc,
+            start_ticks: stat.start_ticks,
+        });
     }
     processes.sort_by_key(|process| process.pid);
     Ok(processes)
@@ -136,13 +159,20 @@ pub fn kill_all(data: &Path, dc: Option<&DcId>) -> io::Result<usize> {
     let mut empty_scans = 0;
     while empty_scans < EMPTY_SCANS {
         let processes = find(data, dc)?;
-        empty_scans = if processes.is_empty() { empty_scans + 1 } else { 0 };
+        empty_scans = if processes.is_empty() {
+            empty_scans + 1
+        } else {
+            0
+        };
         for process in &processes {
             process.signal(Signal::SIGKILL)?;
             killed.insert((process.pid, process.start_ticks));
         }
         if Instant::now() > deadline {
-            return Err(io::Error::other(format!("{} processes survived SIGKILL", processes.len())));
+            return Err(io::Error::other(format!(
+                "{} processes survived SIGKILL",
+                processes.len()
+            )));
         }
         std::thread::sleep(POLL_INTERVAL);
     }
@@ -161,13 +191,20 @@ pub fn replica(data: &Path, dc: &DcId, unit: &UnitId) -> io::Result<Vec<Process>
 
 /// The postmaster of one replica, if it is running.
 pub fn postmaster(data: &Path, dc: &DcId, unit: &UnitId) -> io::Result<Option<Process>> {
-    Ok(replica(data, dc, unit)?.into_iter().find(|process| process.kind == Kind::Postmaster))
+    Ok(replica(data, dc, unit)?
+        .into_iter()
+        .find(|process| process.kind == Kind::Postmaster))
 }
 
 /// The PID and data center of a process, if it belongs to the platform in `data`.
 fn membership(pid: i32, data: &Path) -> Option<(i32, Option<String>)> {
-    if proc::env_var(pid, ENV_DATA).is_some_and(|dir| fs::canonicalize(dir).is_ok_and(|dir| dir == data)) {
-        return Some((pid, proc::env_var(pid, ENV_DC).and_then(|dc| dc.into_string().ok())));
+    if proc::env_var(pid, ENV_DATA)
+        .is_some_and(|dir| fs::canonicalize(dir).is_ok_and(|dir| dir == data))
+    {
+        return Some((
+            pid,
+            proc::env_var(pid, ENV_DC).and_then(|dc| dc.into_string().ok()),
+        ));
     }
     let cwd = proc::cwd(pid)?;
     let dc = cwd.strip_prefix(data.join("dc")).ok()?.iter().next();
@@ -185,8 +222,14 @@ fn classify(pid: i32, parent: i32) -> Kind {
         _ => None,
     };
     let argv = proc::cmdline(pid);
-    if argv.first().is_some_and(|command| Path::new(command).ends_with("dujiang")) {
-        return argv.iter().find_map(subcommand).unwrap_or(Kind::Application);
+    if argv
+        .first()
+        .is_some_and(|command| Path::new(command).ends_with("dujiang"))
+    {
+        return argv
+            .iter()
+            .find_map(subcommand)
+            .unwrap_or(Kind::Application);
     }
     match proc::name(pid).unwrap_or_default().as_str() {
         "postgres" if proc::name(parent).as_deref() != Some("postgres") => Kind::Postmaster,

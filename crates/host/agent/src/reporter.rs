@@ -88,7 +88,11 @@ impl Reporter {
             let (started, mut early) = (Instant::now(), false);
             self.report();
             // Promises are short in every profile.
-            let timing = if self.connected { self.timing() } else { Timing::FAST };
+            let timing = if self.connected {
+                self.timing()
+            } else {
+                Timing::FAST
+            };
             let interval = Duration::from_millis(timing.renew_ms);
             loop {
                 tokio::select! {
@@ -105,14 +109,18 @@ impl Reporter {
     fn timing(&self) -> Timing {
         let resources = self.resources.borrow();
         let platform = TimingProfile::of(resources.data_centers.values().map(AsRef::as_ref));
-        let units = resources.units_on(&self.shared.options.host).map(|(_, unit)| unit.status.timing);
+        let units = resources
+            .units_on(&self.shared.options.host)
+            .map(|(_, unit)| unit.status.timing);
         Timing::of(units.fold(platform, Ord::min))
     }
 
     /// Sends a report to every control server, so that followers are ready to take over.
     fn report(&mut self) {
         self.fall_back_to_peers();
-        let Some((report, sent_ms)) = self.build_report() else { return };
+        let Some((report, sent_ms)) = self.build_report() else {
+            return;
+        };
         self.skipped = false;
         let timing = self.timing();
         for server in &self.shared.servers {
@@ -135,7 +143,9 @@ impl Reporter {
 
     /// Reports that everything has stopped, so that the controller need not wait for leases to expire.
     async fn close(mut self) {
-        let Some((report, sent_ms)) = self.build_report() else { return };
+        let Some((report, sent_ms)) = self.build_report() else {
+            return;
+        };
         let (shared, responses) = (&self.shared, &self.responses.0);
         let sends = shared.servers.iter().map(|server| {
             // The final report ignores the in-flight limit.
@@ -193,7 +203,10 @@ impl Reporter {
     fn handle_response(&mut self, response: ReportResponse) -> bool {
         match response.result {
             Ok(reply) if reply.is_leader => self.handle_leader_reply(reply, response.sent_ms),
-            Ok(_) => drop(self.errors.insert(response.server.url(), "not the leader".to_owned())),
+            Ok(_) => drop(
+                self.errors
+                    .insert(response.server.url(), "not the leader".to_owned()),
+            ),
             Err(reason) => drop(self.errors.insert(response.server.url(), reason)),
         }
         self.skipped
@@ -203,8 +216,13 @@ impl Reporter {
         // The leader shortens leases by the time since it last reached its store. That time counts as
         // leaderless, so that peers are contacted early enough.
         let lease_ms = self.timing().lease_ms;
-        let shortfall_ms = reply.leases.values().map(|lease| lease_ms.saturating_sub(lease.ttl_ms)).max();
-        let leader_seen_at = Instant::now().checked_sub(Duration::from_millis(shortfall_ms.unwrap_or(0)));
+        let shortfall_ms = reply
+            .leases
+            .values()
+            .map(|lease| lease_ms.saturating_sub(lease.ttl_ms))
+            .max();
+        let leader_seen_at =
+            Instant::now().checked_sub(Duration::from_millis(shortfall_ms.unwrap_or(0)));
         self.leader_seen_at = self.leader_seen_at.max(leader_seen_at);
         self.errors.clear();
         self.shared.metrics.reports_sent.inc();
@@ -220,7 +238,9 @@ impl Reporter {
             if let Some(handle) = handles.get(&unit) {
                 // A frozen guard must not delay other units.
                 let handle = Arc::clone(handle);
-                tokio::spawn(async move { handle.grant(HeldLease::from_grant(lease, sent_ms)).await });
+                tokio::spawn(
+                    async move { handle.grant(HeldLease::from_grant(lease, sent_ms)).await },
+                );
             }
         }
     }
@@ -235,9 +255,15 @@ impl Reporter {
         if leaderless {
             self.shared.metrics.reports_failed.inc();
             if std::mem::replace(&mut self.connected, false) {
-                let reason: Vec<String> =
-                    self.errors.iter().map(|(url, reason)| format!("{url}: {reason}")).collect();
-                tracing::warn!(reason = reason.join("; "), "the control plane does not accept reports");
+                let reason: Vec<String> = self
+                    .errors
+                    .iter()
+                    .map(|(url, reason)| format!("{url}: {reason}"))
+                    .collect();
+                tracing::warn!(
+                    reason = reason.join("; "),
+                    "the control plane does not accept reports"
+                );
             }
         } else if self.leader_seen_at.is_some() {
             return;
@@ -246,15 +272,27 @@ impl Reporter {
             let (shared, resources) = (self.shared.clone(), self.resources.borrow().clone());
             self.rounds.spawn(async move {
                 let handles = shared.handles();
-                join_all(handles.values().map(|handle| extend_lease(&shared, handle, &resources))).await;
+                join_all(
+                    handles
+                        .values()
+                        .map(|handle| extend_lease(&shared, handle, &resources)),
+                )
+                .await;
             });
         }
     }
 
     /// True once every local replica was observed. Omitting a running primary would report it as absent.
-    fn is_complete(&self, resources: &ResourceCache, handles: &BTreeMap<UnitId, Arc<ReplicaHandle>>) -> bool {
-        let mut local = resources.units_on(&self.shared.options.host).map(|(name, _)| name);
-        resources.synced && local.all(|name| handles.get(name).is_some_and(|handle| handle.is_observed()))
+    fn is_complete(
+        &self,
+        resources: &ResourceCache,
+        handles: &BTreeMap<UnitId, Arc<ReplicaHandle>>,
+    ) -> bool {
+        let mut local = resources
+            .units_on(&self.shared.options.host)
+            .map(|(name, _)| name);
+        resources.synced
+            && local.all(|name| handles.get(name).is_some_and(|handle| handle.is_observed()))
     }
 }
 
@@ -269,17 +307,29 @@ async fn send_report(
 ) {
     let result = server.send_report(&host, &report, &timing).await;
     // Fails only after the reporter has stopped.
-    let _ = responses.send(ReportResponse { server, sent_ms, result }).await;
+    let _ = responses
+        .send(ReportResponse {
+            server,
+            sent_ms,
+            result,
+        })
+        .await;
 }
 
 /// Extends a lease if every replica that could replace the primary promises not to.
 async fn extend_lease(shared: &Shared, handle: &ReplicaHandle, resources: &ResourceCache) {
-    let Some((epoch, peers)) = handle.promise_peers(resources) else { return };
+    let Some((epoch, peers)) = handle.promise_peers(resources) else {
+        return;
+    };
     let peers = &peers;
     let request = |ttl_ms| async move {
-        let requests =
-            peers.iter().map(|peer| request_promise(shared, &handle.unit, epoch, peer, ttl_ms, resources));
-        join_all(requests).await.into_iter().collect::<Result<(), String>>()
+        let requests = peers
+            .iter()
+            .map(|peer| request_promise(shared, &handle.unit, epoch, peer, ttl_ms, resources));
+        join_all(requests)
+            .await
+            .into_iter()
+            .collect::<Result<(), String>>()
     };
     match collect_promises(PROMISE_MS, request).await {
         Ok(until_ms) => handle.grant(HeldLease { epoch, until_ms }).await,
@@ -311,15 +361,34 @@ async fn request_promise(
     ttl_ms: u64,
     resources: &ResourceCache,
 ) -> Result<(), String> {
-    let (host, _) =
-        resources.replica(unit, peer).ok_or_else(|| format!("the replica in {peer} has no host"))?;
+    let (host, _) = resources
+        .replica(unit, peer)
+        .ok_or_else(|| format!("the replica in {peer} has no host"))?;
     let url = format!("https://{}/v1/promises", host.agent_address());
-    let request = PromiseRequest { unit: unit.clone(), epoch, dc: shared.options.dc.clone(), ttl_ms };
-    let response = shared.promises.post(url).timeout(PROMISE_TIMEOUT).json(&request).send().await;
+    let request = PromiseRequest {
+        unit: unit.clone(),
+        epoch,
+        dc: shared.options.dc.clone(),
+        ttl_ms,
+    };
+    let response = shared
+        .promises
+        .post(url)
+        .timeout(PROMISE_TIMEOUT)
+        .json(&request)
+        .send()
+        .await;
     let response = response.and_then(reqwest::Response::error_for_status);
     let response = response.map_err(|error| format!("{peer}: {}", chain(&error)))?;
-    let reply: PromiseReply = response.json().await.map_err(|error| format!("{peer}: {}", chain(&error)))?;
-    if reply.granted { Ok(()) } else { Err(format!("{peer}: {}", reply.reason)) }
+    let reply: PromiseReply = response
+        .json()
+        .await
+        .map_err(|error| format!("{peer}: {}", chain(&error)))?;
+    if reply.granted {
+        Ok(())
+    } else {
+        Err(format!("{peer}: {}", reply.reason))
+    }
 }
 
 #[cfg(test)]
@@ -348,7 +417,11 @@ mod tests {
             let requested = Mutex::new(Vec::new());
             let until = collect_promises(2_500, |ttl_ms| {
                 requested.lock().unwrap().push(ttl_ms);
-                std::future::ready(if reachable { Ok(()) } else { Err("unreachable".to_owned()) })
+                std::future::ready(if reachable {
+                    Ok(())
+                } else {
+                    Err("unreachable".to_owned())
+                })
             });
             assert_eq!(until.await.is_ok(), reachable);
             let all: &[u64] = if reachable { &[0, 2_500] } else { &[0] };
@@ -361,7 +434,12 @@ mod tests {
         if reports.fetch_add(1, Ordering::SeqCst) == 0 {
             std::future::pending::<()>().await;
         }
-        Json(AgentReply { is_leader: true, leases: BTreeMap::new(), revision: Revision(1), preflight: None })
+        Json(AgentReply {
+            is_leader: true,
+            leases: BTreeMap::new(),
+            revision: Revision(1),
+            preflight: None,
+        })
     }
 
     /// A reporter, and the number of reports received by its only server, which presents `control`.
@@ -376,7 +454,10 @@ mod tests {
         let listener = TlsListener::mutual(listener, acceptor);
         tokio::spawn(Server::new(router, Limits::DEFAULT).serve(listener, std::future::pending()));
         let shared = shared(ca, "chengdu-1", Path::new("/"), vec![url]);
-        let resources = ResourceCache { synced: true, ..ResourceCache::default() };
+        let resources = ResourceCache {
+            synced: true,
+            ..ResourceCache::default()
+        };
         (Reporter::new(shared, watch::channel(resources).1), reports)
     }
 
@@ -384,7 +465,10 @@ mod tests {
     async fn report_twice(reporter: &mut Reporter) -> ReportResponse {
         reporter.report();
         reporter.report();
-        timeout(Duration::from_secs(30), reporter.next_response()).await.unwrap().unwrap()
+        timeout(Duration::from_secs(30), reporter.next_response())
+            .await
+            .unwrap()
+            .unwrap()
     }
 
     #[tokio::test]
@@ -393,7 +477,10 @@ mod tests {
         let (mut reporter, _) = reporter(&ca, &ca.identity("control")).await;
         let started = boottime_ms();
         let response = report_twice(&mut reporter).await;
-        assert!(response.result.as_ref().is_ok_and(|reply| reply.is_leader), "{response:?}");
+        assert!(
+            response.result.as_ref().is_ok_and(|reply| reply.is_leader),
+            "{response:?}"
+        );
         assert!(response.sent_ms >= started);
         assert!(!reporter.handle_response(response), "no report was skipped");
     }
@@ -410,12 +497,24 @@ mod tests {
             let (mut reporter, reports) = reporter(&ca, &control).await;
             let response = report_twice(&mut reporter).await;
             // Checks the client's verification: a foreign server would also reject the agent.
-            let rejected =
-                response.result.as_ref().is_err_and(|reason| reason.contains("invalid peer certificate"));
+            let rejected = response
+                .result
+                .as_ref()
+                .is_err_and(|reason| reason.contains("invalid peer certificate"));
             assert_eq!(rejected, !trusted, "{}: {response:?}", control.name());
             reporter.handle_response(response);
-            assert_eq!(reporter.leader_seen_at.is_some(), trusted, "{} leads", control.name());
-            assert_eq!(reports.load(Ordering::SeqCst) > 0, trusted, "{} gets reports", control.name());
+            assert_eq!(
+                reporter.leader_seen_at.is_some(),
+                trusted,
+                "{} leads",
+                control.name()
+            );
+            assert_eq!(
+                reports.load(Ordering::SeqCst) > 0,
+                trusted,
+                "{} gets reports",
+                control.name()
+            );
         }
     }
 }

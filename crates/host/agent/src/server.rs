@@ -83,7 +83,10 @@ fn router(app: App) -> Router {
         .route("/v1/faults", post(inject_fault))
         .route("/v1/responses", get(response_journal))
         .route("/v1/units/{unit}/losses", get(loss_manifests))
-        .route("/v1/units/{unit}/jobs", post(poll_job).layer(DefaultBodyLimit::max(JOB_BYTES_MAX)))
+        .route(
+            "/v1/units/{unit}/jobs",
+            post(poll_job).layer(DefaultBodyLimit::max(JOB_BYTES_MAX)),
+        )
         .route("/v1/databases", get(database_reports))
         .merge(builds::router(&app.shared.options))
         .route_layer(from_fn(require_control));
@@ -99,7 +102,9 @@ fn router(app: App) -> Router {
                 "the routes are /v1/promises, /healthz and /metrics",
             ))
         })
-        .method_not_allowed_fallback(|| async { problem_response(&Problem::new(Code::MethodNotAllowed, "")) })
+        .method_not_allowed_fallback(|| async {
+            problem_response(&Problem::new(Code::MethodNotAllowed, ""))
+        })
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .with_state(app)
 }
@@ -115,11 +120,18 @@ async fn leave_lease_thread(State(app): State<App>, request: Request, next: Next
     }
 }
 
-async fn require_control(Extension(peer): Extension<Peer>, request: Request, next: Next) -> Response {
+async fn require_control(
+    Extension(peer): Extension<Peer>,
+    request: Request,
+    next: Next,
+) -> Response {
     if peer.name.role() == Role::Control {
         return next.run(request).await;
     }
-    problem_response(&Problem::new(Code::Forbidden, format!("{} is not a control server", peer.name)))
+    problem_response(&Problem::new(
+        Code::Forbidden,
+        format!("{} is not a control server", peer.name),
+    ))
 }
 
 fn respond(result: io::Result<impl IntoResponse>) -> Response {
@@ -135,7 +147,8 @@ async fn inject_fault(State(app): State<App>, Json(fault): Json<HostFault>) -> R
 }
 
 async fn loss_manifests(State(app): State<App>, Path(unit): Path<UnitId>) -> Response {
-    let result = spawn_blocking(move || losses::loss_manifests(&app.shared.options.dir(), &unit)).await;
+    let result =
+        spawn_blocking(move || losses::loss_manifests(&app.shared.options.dir(), &unit)).await;
     respond(result.map_err(io::Error::from).flatten().map(Json))
 }
 
@@ -144,15 +157,24 @@ async fn poll_job(
     Path(unit): Path<UnitId>,
     Json(request): Json<JobRequest>,
 ) -> Response {
-    match app.shared.handles().get(&unit).and_then(|handle| handle.maintenance()) {
+    match app
+        .shared
+        .handles()
+        .get(&unit)
+        .and_then(|handle| handle.maintenance())
+    {
         Some(maintenance) => Json(maintenance.poll(request).await).into_response(),
-        None => problem_response(&Problem::new(Code::NotFound, format!("the replica of {unit} is not open"))),
+        None => problem_response(&Problem::new(
+            Code::NotFound,
+            format!("the replica of {unit} is not open"),
+        )),
     }
 }
 
 async fn database_reports(State(app): State<App>) -> Response {
     let handles = app.shared.handles().into_iter();
-    let reports = handles.filter_map(|(unit, handle)| Some((unit, handle.maintenance()?.report()?)));
+    let reports =
+        handles.filter_map(|(unit, handle)| Some((unit, handle.maintenance()?.report()?)));
     Json(reports.collect::<BTreeMap<_, _>>()).into_response()
 }
 
@@ -160,11 +182,22 @@ async fn response_journal(State(app): State<App>) -> Response {
     respond(losses::response_journal(&app.shared.options.dir()).await)
 }
 
-async fn promise(State(app): State<App>, Extension(peer): Extension<Peer>, request: Request) -> Response {
+async fn promise(
+    State(app): State<App>,
+    Extension(peer): Extension<Peer>,
+    request: Request,
+) -> Response {
     if peer.name.role() != Role::Agent {
-        return problem_response(&Problem::new(Code::Forbidden, format!("{} is not an agent", peer.name)));
+        return problem_response(&Problem::new(
+            Code::Forbidden,
+            format!("{} is not an agent", peer.name),
+        ));
     }
-    let result = timeout(BODY_TIMEOUT, Json::<PromiseRequest>::from_request(request, &())).await;
+    let result = timeout(
+        BODY_TIMEOUT,
+        Json::<PromiseRequest>::from_request(request, &()),
+    )
+    .await;
     let promise = match result {
         Ok(Ok(Json(promise))) => promise,
         Ok(Err(invalid)) if invalid.status() == StatusCode::PAYLOAD_TOO_LARGE => {
@@ -187,8 +220,16 @@ async fn promise(State(app): State<App>, Extension(peer): Extension<Peer>, reque
         ));
     }
     let resources = app.resources.borrow().clone();
-    if resources.synced && peer.name.host().is_none_or(|host| !resources.hosts.contains_key(host)) {
-        return problem_response(&Problem::new(Code::Forbidden, format!("{} belongs to no host", peer.name)));
+    if resources.synced
+        && peer
+            .name
+            .host()
+            .is_none_or(|host| !resources.hosts.contains_key(host))
+    {
+        return problem_response(&Problem::new(
+            Code::Forbidden,
+            format!("{} belongs to no host", peer.name),
+        ));
     }
     match app.shared.handles().get(&promise.unit) {
         Some(handle) => Json(handle.promise(&resources, &promise)).into_response(),
@@ -209,7 +250,10 @@ async fn metrics(State(app): State<App>) -> Response {
     let certificate_metrics = spawn_blocking(move || certificates.metrics(&resources));
     let jwks_file = super::jwks::cache_file(&app.shared.options);
     let jwks_metric = spawn_blocking(move || super::jwks::JwksCache::load(&jwks_file).metric());
-    let replicas: Vec<_> = handles.values().filter_map(|handle| handle.replica()).collect();
+    let replicas: Vec<_> = handles
+        .values()
+        .filter_map(|handle| handle.replica())
+        .collect();
     let replicas: Vec<_> = replicas.iter().map(AsRef::as_ref).collect();
     families.extend(dujiang_postgres::collect_metrics(&replicas).await);
     families.extend(jwks_metric.await);
@@ -243,7 +287,10 @@ mod tests {
         let ca = TestCa::default();
         let shared = shared(&ca, "chengdu-1", Path::new(""), vec![]);
         let acceptor = Acceptor::new(&shared.options.identity, AllowedPeers::any()).unwrap();
-        let router = router(App { shared, resources: watch::channel(ResourceCache::default()).1 });
+        let router = router(App {
+            shared,
+            resources: watch::channel(ResourceCache::default()).1,
+        });
         let limits = Limits {
             connections: CONNECTIONS,
             header_timeout: Duration::from_millis(200),
@@ -252,7 +299,9 @@ mod tests {
         };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        tokio::spawn(Server::new(router, limits).serve(TlsListener::mutual(listener, acceptor), pending()));
+        tokio::spawn(
+            Server::new(router, limits).serve(TlsListener::mutual(listener, acceptor), pending()),
+        );
         TestServer { address, ca }
     }
 
@@ -284,22 +333,51 @@ mod tests {
     #[tokio::test]
     async fn promise_requires_the_requesting_agent() {
         let server = server().await;
-        for path in ["dc/chengdu-2/gateway", "operator/zhang", "control", "dc/chengdu-3/agent"] {
+        for path in [
+            "dc/chengdu-2/gateway",
+            "operator/zhang",
+            "control",
+            "dc/chengdu-3/agent",
+        ] {
             assert_problem(
-                &read_all(server.send_as(path, &promise_request(BODY, BODY.len())).await).await,
+                &read_all(
+                    server
+                        .send_as(path, &promise_request(BODY, BODY.len()))
+                        .await,
+                )
+                .await,
                 Code::Forbidden,
             );
         }
         let metrics = "GET /metrics HTTP/1.1\r\nhost: x\r\n\r\n";
-        assert!(read_all(server.send_as("operator/zhang", metrics).await).await.starts_with("HTTP/1.1 200 "));
+        assert!(
+            read_all(server.send_as("operator/zhang", metrics).await)
+                .await
+                .starts_with("HTTP/1.1 200 ")
+        );
         // The handshake fails without a certificate of this platform.
         let mut plain = TcpStream::connect(server.address).await.unwrap();
-        plain.write_all(promise_request(BODY, BODY.len()).as_bytes()).await.unwrap();
+        plain
+            .write_all(promise_request(BODY, BODY.len()).as_bytes())
+            .await
+            .unwrap();
         assert!(!read_all(plain).await.contains("HTTP"));
-        let foreign = TestServer { ca: TestCa::default(), ..server };
-        let connector = Connector::new(&foreign.ca.identity("dc/chengdu-2/agent"), AllowedPeers::any());
+        let foreign = TestServer {
+            ca: TestCa::default(),
+            ..server
+        };
+        let connector = Connector::new(
+            &foreign.ca.identity("dc/chengdu-2/agent"),
+            AllowedPeers::any(),
+        );
         let stream = TcpStream::connect(foreign.address).await.unwrap();
-        assert!(connector.unwrap().connect(foreign.address.ip(), stream).await.is_err());
+        assert!(
+            connector
+                .unwrap()
+                .connect(foreign.address.ip(), stream)
+                .await
+                .is_err()
+        );
     }
 
     /// Reads until the server closes the connection.
@@ -320,13 +398,22 @@ mod tests {
     fn assert_problem(text: &str, code: Code) {
         let status = code.status();
         assert!(text.starts_with(&format!("HTTP/1.1 {status} ")), "{text}");
-        assert!(text.contains(PROBLEM_MEDIA_TYPE) && text.contains(code.as_str()), "{text}");
+        assert!(
+            text.contains(PROBLEM_MEDIA_TYPE) && text.contains(code.as_str()),
+            "{text}"
+        );
     }
 
     #[tokio::test]
     async fn rejects_invalid_requests() {
         let at = server().await;
-        for invalid in ["", "{", "[]", r#"{"unit":"unit-1"}"#, r#"{"unit":"UNIT 1","epoch":-1}"#] {
+        for invalid in [
+            "",
+            "{",
+            "[]",
+            r#"{"unit":"unit-1"}"#,
+            r#"{"unit":"UNIT 1","epoch":-1}"#,
+        ] {
             assert_problem(
                 &read_all(send(&at, &promise_request(invalid, invalid.len())).await).await,
                 Code::RequestInvalid,
@@ -337,14 +424,20 @@ mod tests {
             &read_all(send(&at, &promise_request(&large, large.len())).await).await,
             Code::RequestTooLarge,
         );
-        assert_problem(&read_all(send(&at, &promise_request(BODY, BODY.len())).await).await, Code::NotFound);
+        assert_problem(
+            &read_all(send(&at, &promise_request(BODY, BODY.len())).await).await,
+            Code::NotFound,
+        );
     }
 
     #[tokio::test]
     async fn times_out_incomplete_requests() {
         let at = server().await;
         assert_eq!(read_all(send(&at, "").await).await, "");
-        assert_eq!(read_all(send(&at, "POST /v1/promises HTTP/1.1\r\nhost:").await).await, "");
+        assert_eq!(
+            read_all(send(&at, "POST /v1/promises HTTP/1.1\r\nhost:").await).await,
+            ""
+        );
         let late = read_all(send(&at, &promise_request(&BODY[1..], BODY.len())).await).await;
         assert_problem(&late, Code::RequestIncomplete);
         assert!(late.contains("too long"), "{late}");
@@ -355,7 +448,9 @@ mod tests {
         let mut stream = server().await.connect("dc/chengdu-2/agent").await;
         let requests = "GET /metrics HTTP/1.1\r\nhost: x\r\n\r\n".repeat(100);
         let writing = async { while stream.write_all(requests.as_bytes()).await.is_ok() {} };
-        timeout(TIMEOUT, writing).await.expect("the server kept the connection open");
+        timeout(TIMEOUT, writing)
+            .await
+            .expect("the server kept the connection open");
     }
 
     #[tokio::test]
@@ -365,6 +460,9 @@ mod tests {
         for _ in 0..5 * CONNECTIONS {
             stalled.push(send(&at, "POST").await);
         }
-        assert_problem(&read_all(send(&at, &promise_request(BODY, BODY.len())).await).await, Code::NotFound);
+        assert_problem(
+            &read_all(send(&at, &promise_request(BODY, BODY.len())).await).await,
+            Code::NotFound,
+        );
     }
 }

@@ -44,7 +44,8 @@ impl Shared {
         let client = |role| mtls_client(&options.identity, AllowedPeers::roles(&[role]));
         let control = Client::with_http(&options.control, client(Role::Control)?);
         // The lease thread has its own connections. The timeout of a report also bounds its handshake.
-        let reports = http_client(&options.identity, AllowedPeers::roles(&[Role::Control]))?.build()?;
+        let reports =
+            http_client(&options.identity, AllowedPeers::roles(&[Role::Control]))?.build()?;
         Ok(Self {
             host_stats: Mutex::default(),
             workers: Handle::current(),
@@ -60,7 +61,10 @@ impl Shared {
             metrics: Metrics::default(),
             handles: Mutex::default(),
             instances: Mutex::default(),
-            versions: BTreeMap::from([("dujiang".to_owned(), env!("CARGO_PKG_VERSION").to_owned())]),
+            versions: BTreeMap::from([(
+                "dujiang".to_owned(),
+                env!("CARGO_PKG_VERSION").to_owned(),
+            )]),
             preflight: Arc::default(),
             control,
             options,

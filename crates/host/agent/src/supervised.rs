@@ -31,23 +31,39 @@ pub(crate) struct ProcessSet {
 
 impl ProcessSet {
     pub(crate) fn new(client: reqwest::Client) -> Self {
-        Self { client, running: BTreeMap::new() }
+        Self {
+            client,
+            running: BTreeMap::new(),
+        }
     }
 
     /// Stops the processes that are not desired with the same spec, then starts the missing ones.
     pub(crate) async fn apply(&mut self, desired: Vec<DesiredProcess>) {
         let (kept, outdated) = std::mem::take(&mut self.running)
             .into_iter()
-            .partition::<BTreeMap<_, _>, _>(|(_, (old, _))| desired.iter().any(|new| new.spec == old.spec));
+            .partition::<BTreeMap<_, _>, _>(|(_, (old, _))| {
+                desired.iter().any(|new| new.spec == old.spec)
+            });
         self.running = kept;
-        join_all(outdated.into_values().map(|(_, supervisor)| supervisor.stop(GRACE))).await;
+        join_all(
+            outdated
+                .into_values()
+                .map(|(_, supervisor)| supervisor.stop(GRACE)),
+        )
+        .await;
         for process in desired {
-            let running = self.running.remove(&process.spec.name).map(|(_, supervisor)| supervisor);
+            let running = self
+                .running
+                .remove(&process.spec.name)
+                .map(|(_, supervisor)| supervisor);
             let start = || {
-                process.can_start.then(|| ProcessSupervisor::start(process.spec.clone(), self.client.clone()))
+                process
+                    .can_start
+                    .then(|| ProcessSupervisor::start(process.spec.clone(), self.client.clone()))
             };
             if let Some(supervisor) = running.or_else(start) {
-                self.running.insert(process.spec.name.clone(), (process, supervisor));
+                self.running
+                    .insert(process.spec.name.clone(), (process, supervisor));
             }
         }
     }
@@ -68,6 +84,9 @@ impl ProcessSet {
                 log_tail: None,
             }
         };
-        self.running.iter().map(|(name, entry)| (name.clone(), report(entry))).collect()
+        self.running
+            .iter()
+            .map(|(name, entry)| (name.clone(), report(entry)))
+            .collect()
     }
 }

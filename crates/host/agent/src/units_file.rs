@@ -20,10 +20,16 @@ pub(crate) fn build(
     issuers: BTreeMap<String, TrustedIssuer>,
 ) -> UnitsFile {
     let (mut units, mut remote_units) = (Vec::new(), Vec::new());
-    for (name, unit) in resources.units.iter().filter(|(_, unit)| !unit.spec.slots.is_empty()) {
+    for (name, unit) in resources
+        .units
+        .iter()
+        .filter(|(_, unit)| !unit.spec.slots.is_empty())
+    {
         let application = unit.spec.application.to_string();
-        if let Some((Placement { port, .. }, password_generation)) =
-            unit.status.placement_on(local).zip(password_generation(name, &application))
+        if let Some((Placement { port, .. }, password_generation)) = unit
+            .status
+            .placement_on(local)
+            .zip(password_generation(name, &application))
         {
             let address = host.socket(*port);
             units.push(LocalUnit {
@@ -38,7 +44,11 @@ pub(crate) fn build(
                 home: unit.status.home == host.dc,
             });
         } else if let Some(slot) = unit.spec.slots.iter().map(|range| range.first).min() {
-            remote_units.push(RemoteUnit { unit: name.clone(), application, slot });
+            remote_units.push(RemoteUnit {
+                unit: name.clone(),
+                application,
+                slot,
+            });
         }
     }
     let mesh = format!("https://{}", host.mesh_address());

@@ -24,7 +24,10 @@ fn failed(error: impl std::error::Error) -> ClusterError {
 
 /// The string at a JSON pointer; empty if there is none.
 pub(crate) fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
-    object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
+    object
+        .pointer(pointer)
+        .and_then(Value::as_str)
+        .unwrap_or_default()
 }
 
 /// The collection of a kind, within a namespace unless that is empty.
@@ -34,7 +37,11 @@ fn collection(kind: &str, namespace: &str) -> Request {
         "NetworkPolicy" => ("apis/networking.k8s.io/v1", "networkpolicies".to_owned()),
         _ => ("api/v1", format!("{}s", kind.to_lowercase())),
     };
-    let scope = if namespace.is_empty() { String::new() } else { format!("namespaces/{namespace}/") };
+    let scope = if namespace.is_empty() {
+        String::new()
+    } else {
+        format!("namespaces/{namespace}/")
+    };
     Request::new(format!("/{group}/{scope}{plural}"))
 }
 
@@ -54,7 +61,8 @@ impl Cluster {
         &self,
         request: Result<http::Request<Vec<u8>>, kube::core::request::Error>,
     ) -> Result<Value, ClusterError> {
-        let response = tokio::time::timeout(REQUEST_TIMEOUT, self.0.request(request.map_err(failed)?)).await;
+        let response =
+            tokio::time::timeout(REQUEST_TIMEOUT, self.0.request(request.map_err(failed)?)).await;
         response.map_err(failed)?.map_err(failed)
     }
 
@@ -64,14 +72,24 @@ impl Cluster {
             collection(text(object, "/kind"), text(object, "/metadata/namespace")),
             PatchParams::apply(FIELD_MANAGER),
         );
-        self.send(collection.patch(text(object, "/metadata/name"), &params.force(), &Patch::Apply(object)))
-            .await
-            .map(drop)
+        self.send(collection.patch(
+            text(object, "/metadata/name"),
+            &params.force(),
+            &Patch::Apply(object),
+        ))
+        .await
+        .map(drop)
     }
 
     /// The objects of all namespaces that match a label selector.
-    pub(crate) async fn list(&self, kind: &str, selector: &str) -> Result<Vec<Value>, ClusterError> {
-        let mut list = self.send(collection(kind, "").list(&ListParams::default().labels(selector))).await?;
+    pub(crate) async fn list(
+        &self,
+        kind: &str,
+        selector: &str,
+    ) -> Result<Vec<Value>, ClusterError> {
+        let mut list = self
+            .send(collection(kind, "").list(&ListParams::default().labels(selector)))
+            .await?;
         serde_json::from_value(list["items"].take()).map_err(failed)
     }
 
@@ -91,10 +109,19 @@ impl Cluster {
         seconds: u64,
     ) -> Result<impl AsyncBufRead + use<>, ClusterError> {
         let (container, since_seconds) = (Some(container.to_owned()), seconds.try_into().ok());
-        let params =
-            LogParams { container, since_seconds, follow: true, timestamps: true, ..LogParams::default() };
+        let params = LogParams {
+            container,
+            since_seconds,
+            follow: true,
+            timestamps: true,
+            ..LogParams::default()
+        };
         self.0
-            .request_stream(collection("Pod", namespace).logs(pod, &params).map_err(failed)?)
+            .request_stream(
+                collection("Pod", namespace)
+                    .logs(pod, &params)
+                    .map_err(failed)?,
+            )
             .await
             .map_err(failed)
     }

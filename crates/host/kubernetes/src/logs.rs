@@ -25,7 +25,10 @@ pub(crate) struct LogSource {
 
 /// Follows the log from `since`, across restarts of the container, until it is cancelled.
 pub(crate) async fn copy(cluster: Cluster, source: LogSource, path: PathBuf, since: Instant) {
-    let mut position = Position { since, timestamp: Vec::new() };
+    let mut position = Position {
+        since,
+        timestamp: Vec::new(),
+    };
     loop {
         if let Err(error) = position.follow(&cluster, &source, &path).await {
             tracing::debug!(pod = source.pod, %error, "the log stream has ended");
@@ -42,19 +45,41 @@ struct Position {
 }
 
 impl Position {
-    async fn follow(&mut self, cluster: &Cluster, source: &LogSource, path: &Path) -> io::Result<()> {
+    async fn follow(
+        &mut self,
+        cluster: &Cluster,
+        source: &LogSource,
+        path: &Path,
+    ) -> io::Result<()> {
         let stream = cluster
-            .logs(&source.namespace, &source.pod, &source.container, self.since.elapsed().as_secs() + 2)
+            .logs(
+                &source.namespace,
+                &source.pod,
+                &source.container,
+                self.since.elapsed().as_secs() + 2,
+            )
             .await;
         let (mut stream, mut line) = (pin!(stream.map_err(io::Error::other)?), Vec::new());
-        let (mut file, copied) =
-            (OpenOptions::new().create(true).append(true).open(path)?, self.timestamp.clone());
-        while (&mut stream).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await? > 0 {
+        let (mut file, copied) = (
+            OpenOptions::new().create(true).append(true).open(path)?,
+            self.timestamp.clone(),
+        );
+        while (&mut stream)
+            .take(LINE_BYTES_MAX)
+            .read_until(b'\n', &mut line)
+            .await?
+            > 0
+        {
             let mut fields = line.trim_ascii_end().splitn(2, |byte| *byte == b' ');
-            let timestamp = fields.next().filter(|it| it.ends_with(b"Z") && *it > &copied[..]);
+            let timestamp = fields
+                .next()
+                .filter(|it| it.ends_with(b"Z") && *it > &copied[..]);
             if let Some(timestamp) = timestamp {
                 file.write_all(&[fields.next().unwrap_or_default(), b"\n"].concat())?;
-                *self = Self { since: Instant::now(), timestamp: timestamp.to_vec() };
+                *self = Self {
+                    since: Instant::now(),
+                    timestamp: timestamp.to_vec(),
+                };
                 rotate(path)?;
             }
             line.clear();

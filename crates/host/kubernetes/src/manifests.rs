@@ -74,7 +74,14 @@ pub struct DesiredState {
 }
 
 fn namespace_of(application: &Application) -> String {
-    format!("dujiang-{}", application.spec.environment.as_deref().unwrap_or("platform"))
+    format!(
+        "dujiang-{}",
+        application
+            .spec
+            .environment
+            .as_deref()
+            .unwrap_or("platform")
+    )
 }
 
 /// Keeps the kubelet from expanding `$(NAME)`.
@@ -85,7 +92,10 @@ fn literal(text: &str) -> String {
 impl DesiredState {
     /// Selects the objects that belong to the host.
     pub(crate) fn selector(&self) -> String {
-        format!("{PLATFORM_LABEL}={},{HOST_LABEL}={}", self.platform, self.host)
+        format!(
+            "{PLATFORM_LABEL}={},{HOST_LABEL}={}",
+            self.platform, self.host
+        )
     }
 
     /// The name of a workload's Deployment, Secret and `ConfigMap`.
@@ -95,15 +105,25 @@ impl DesiredState {
 
     /// All objects, each after those that it needs.
     pub(crate) fn objects(&self) -> Vec<Value> {
-        let workloads = || self.workloads.iter().filter(|workload| !workload.credentials.is_empty());
-        let namespaces: BTreeSet<String> =
-            workloads().map(|workload| namespace_of(&workload.application)).collect();
-        let shared = namespaces.iter().flat_map(|namespace| self.namespace_objects(namespace));
+        let workloads = || {
+            self.workloads
+                .iter()
+                .filter(|workload| !workload.credentials.is_empty())
+        };
+        let namespaces: BTreeSet<String> = workloads()
+            .map(|workload| namespace_of(&workload.application))
+            .collect();
+        let shared = namespaces
+            .iter()
+            .flat_map(|namespace| self.namespace_objects(namespace));
 
         // Only the Deployment waits for a binding: running Pods still need their files renewed.
         let own = workloads().flat_map(|workload| {
-            let may_apply = |object: &Value| workload.waits_for.is_none() || object["kind"] != "Deployment";
-            self.workload_objects(workload).into_iter().filter(may_apply)
+            let may_apply =
+                |object: &Value| workload.waits_for.is_none() || object["kind"] != "Deployment";
+            self.workload_objects(workload)
+                .into_iter()
+                .filter(may_apply)
         });
         shared.chain(own).collect()
     }
@@ -111,11 +131,19 @@ impl DesiredState {
     /// The quota is what admission has granted to the environment's applications, so every host computes the same.
     fn namespace_objects(&self, namespace: &str) -> [Value; 3] {
         let (mut pods, mut memory_mib) = (0, Some(0));
-        for (application, hosts) in self.entitlements.iter().filter(|(it, _)| namespace_of(it) == namespace) {
+        for (application, hosts) in self
+            .entitlements
+            .iter()
+            .filter(|(it, _)| namespace_of(it) == namespace)
+        {
             let count = QUOTA_HEADROOM * hosts * u64::from(application.spec.instances);
             // The serving revision may have a higher limit than the spec.
-            let limits: Option<Vec<u32>> =
-                application.status.revisions.iter().map(|it| it.template.memory_mib).collect();
+            let limits: Option<Vec<u32>> = application
+                .status
+                .revisions
+                .iter()
+                .map(|it| it.template.memory_mib)
+                .collect();
             let limit = limits.and_then(|limits| limits.into_iter().max());
             pods += count;
             memory_mib = memory_mib
@@ -127,8 +155,11 @@ impl DesiredState {
             hard["limits.memory"] = format!("{mib}Mi").into();
         }
         let metadata = json!({"name": POLICY_NAME, "namespace": namespace});
-        let hosts: Value =
-            self.networks.iter().map(|network| json!({"ipBlock": {"cidr": network}})).collect();
+        let hosts: Value = self
+            .networks
+            .iter()
+            .map(|network| json!({"ipBlock": {"cidr": network}}))
+            .collect();
         [
             json!({"apiVersion": "v1", "kind": "Namespace",
                 "metadata": {"name": namespace, "labels": {"pod-security.kubernetes.io/enforce": "restricted"}}}),
@@ -140,20 +171,41 @@ impl DesiredState {
     }
 
     fn workload_objects(&self, workload: &Workload) -> [Value; 3] {
-        let Workload { application, template, credentials, settings, .. } = workload;
+        let Workload {
+            application,
+            template,
+            credentials,
+            settings,
+            ..
+        } = workload;
         let labels = json!({PLATFORM_LABEL: self.platform, HOST_LABEL: self.host, APPLICATION_LABEL: workload.name,
             REVISION_LABEL: workload.set.revision.to_string()});
         let name = self.name_of(workload);
-        let metadata = json!({"name": name, "namespace": namespace_of(application), "labels": labels});
-        let secrets: BTreeMap<_, _> =
-            credentials.iter().chain(settings).chain([(&TOKEN, &workload.token)]).collect();
+        let metadata =
+            json!({"name": name, "namespace": namespace_of(application), "labels": labels});
+        let secrets: BTreeMap<_, _> = credentials
+            .iter()
+            .chain(settings)
+            .chain([(&TOKEN, &workload.token)])
+            .collect();
         let secret_volume = |volume: &str, files: &BTreeMap<&str, Secret>| {
-            let items: Value = files.keys().map(|file| json!({"key": file, "path": file})).collect();
+            let items: Value = files
+                .keys()
+                .map(|file| json!({"key": file, "path": file}))
+                .collect();
             json!({"name": volume, "secret": {"secretName": name, "items": items}})
         };
         // A key cannot contain a slash.
-        let files = || template.files.iter().enumerate().map(|(index, file)| (index.to_string(), file));
-        let items: Value = files().map(|(key, (path, _))| json!({"key": key, "path": path})).collect();
+        let files = || {
+            template
+                .files
+                .iter()
+                .enumerate()
+                .map(|(index, file)| (index.to_string(), file))
+        };
+        let items: Value = files()
+            .map(|(key, (path, _))| json!({"key": key, "path": path}))
+            .collect();
         let data: BTreeMap<_, _> = files().map(|(key, (_, text))| (key, text)).collect();
         let mut pod = json!({
             "automountServiceAccountToken": false,
@@ -180,17 +232,27 @@ impl DesiredState {
 
     fn program(&self, workload: &Workload) -> Value {
         let Workload { name, template, .. } = workload;
-        let mut env: BTreeMap<_, _> =
-            template.env.iter().map(|(name, value)| (name.clone(), literal(value))).collect();
-        let (mut command, mut mounts) =
-            (vec![literal(&template.command)], vec![json!({"name": "tmp", "mountPath": "/tmp"})]);
+        let mut env: BTreeMap<_, _> = template
+            .env
+            .iter()
+            .map(|(name, value)| (name.clone(), literal(value)))
+            .collect();
+        let (mut command, mut mounts) = (
+            vec![literal(&template.command)],
+            vec![json!({"name": "tmp", "mountPath": "/tmp"})],
+        );
         if workload.application.spec.sdk {
-            let files = [("units", UNITS_FILE), ("secret", KEYRING_FILE), ("identity", IDENTITY_FILE)];
+            let files = [
+                ("units", UNITS_FILE),
+                ("secret", KEYRING_FILE),
+                ("identity", IDENTITY_FILE),
+            ];
             command.extend(connection_flags(&files));
             mounts.push(mount("credentials"));
             env.insert(ENV_SUPERVISED.to_owned(), "1".to_owned());
         } else {
-            env.entry("HOME".to_owned()).or_insert_with(|| "/tmp".to_owned());
+            env.entry("HOME".to_owned())
+                .or_insert_with(|| "/tmp".to_owned());
             env.extend(Ports::POD.environment(
                 name.as_str(),
                 &template.services,
@@ -200,14 +262,24 @@ impl DesiredState {
             mounts.extend(["settings", "files"].map(mount));
         }
         command.extend(
-            template.args.iter().map(|arg| literal(&arg.replace("$(PORT)", &Ports::POD.program.to_string()))),
+            template
+                .args
+                .iter()
+                .map(|arg| literal(&arg.replace("$(PORT)", &Ports::POD.program.to_string()))),
         );
         let token = json!({"name": TOKEN, "valueFrom": {"secretKeyRef": {"name": self.name_of(workload), "key": TOKEN}}});
-        let mut container =
-            container("program", template.image.as_deref().unwrap_or_default(), PROGRAM_UID, &command);
+        let mut container = container(
+            "program",
+            template.image.as_deref().unwrap_or_default(),
+            PROGRAM_UID,
+            &command,
+        );
         container["env"] = [token]
             .into_iter()
-            .chain(env.iter().map(|(name, value)| json!({"name": name, "value": value})))
+            .chain(
+                env.iter()
+                    .map(|(name, value)| json!({"name": name, "value": value})),
+            )
             .collect();
         container["volumeMounts"] = mounts.into();
         // Gateways and the sidecar finish their requests first.
@@ -220,7 +292,8 @@ impl DesiredState {
         }
         if let Some(millis) = template.cpu_millis {
             container["resources"]["limits"]["cpu"] = format!("{millis}m").into();
-            container["resources"]["requests"]["cpu"] = format!("{}m", millis / CPU_OVERCOMMIT).into();
+            container["resources"]["requests"]["cpu"] =
+                format!("{}m", millis / CPU_OVERCOMMIT).into();
         }
         container
     }
@@ -228,18 +301,27 @@ impl DesiredState {
     /// A native sidecar container, which starts before the program and stops after it.
     fn sidecar(&self, template: &InstanceTemplate) -> Value {
         let flags = connection_flags(&[("identity", IDENTITY_FILE), ("bindings", BINDINGS_FILE)]);
-        let command =
-            [&["dujiang", "sidecar", "--data=/nonexistent"].map(str::to_owned)[..], &flags].concat();
+        let command = [
+            &["dujiang", "sidecar", "--data=/nonexistent"].map(str::to_owned)[..],
+            &flags,
+        ]
+        .concat();
         let template = InstanceTemplate {
             probe: template.probe.clone(),
             metrics: template.metrics.clone(),
             ..InstanceTemplate::default()
         };
-        let mut container = container("sidecar", &self.cluster.sidecar_image, SIDECAR_UID, &command);
+        let mut container = container(
+            "sidecar",
+            &self.cluster.sidecar_image,
+            SIDECAR_UID,
+            &command,
+        );
         container["restartPolicy"] = "Always".into();
         container["startupProbe"] =
             json!({"tcpSocket": {"port": POD_PORT}, "periodSeconds": 1, "failureThreshold": 60});
-        container["env"] = json!([{"name": ENV_TEMPLATE, "value": literal(&json!(template).to_string())}]);
+        container["env"] =
+            json!([{"name": ENV_TEMPLATE, "value": literal(&json!(template).to_string())}]);
         container["volumeMounts"] = json!([mount("credentials")]);
         container["resources"] = json!({"limits": {"memory": format!("{SIDECAR_MEMORY_MIB}Mi")}});
         container
@@ -247,8 +329,12 @@ impl DesiredState {
 }
 
 fn connection_flags(files: &[(&str, &str)]) -> Vec<String> {
-    let files = files.iter().map(|(flag, file)| format!("--{flag}=/dujiang/credentials/{file}"));
-    files.chain([format!("--listen=0.0.0.0:{POD_PORT}")]).collect()
+    let files = files
+        .iter()
+        .map(|(flag, file)| format!("--{flag}=/dujiang/credentials/{file}"));
+    files
+        .chain([format!("--listen=0.0.0.0:{POD_PORT}")])
+        .collect()
 }
 
 fn mount(volume: &str) -> Value {

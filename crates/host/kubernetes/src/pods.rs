@@ -20,16 +20,23 @@ pub(crate) fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
 
 /// The report before the readiness probe.
 pub(crate) fn report(pod: &Value, revision: u64) -> InstanceReport {
-    let address = text(pod, "/status/podIP").parse().unwrap_or(Ipv4Addr::UNSPECIFIED.into());
-    let restarts = containers(pod).filter_map(|status| status["restartCount"].as_u64()).max();
+    let address = text(pod, "/status/podIP")
+        .parse()
+        .unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+    let restarts = containers(pod)
+        .filter_map(|status| status["restartCount"].as_u64())
+        .max();
     let conditions = || pod["status"]["conditions"].as_array().into_iter().flatten();
-    let unschedulable =
-        conditions().find(|it| it["reason"] == "Unschedulable").map(|it| text(it, "/message"));
+    let unschedulable = conditions()
+        .find(|it| it["reason"] == "Unschedulable")
+        .map(|it| text(it, "/message"));
     InstanceReport {
         address: SocketAddr::new(address, POD_PORT),
         ready: false,
         pid: None,
-        starts: restarts.and_then(|count| u32::try_from(count + 1).ok()).unwrap_or_default(),
+        starts: restarts
+            .and_then(|count| u32::try_from(count + 1).ok())
+            .unwrap_or_default(),
         note: format!(
             "Pod {}: {}",
             text(pod, "/metadata/name"),
@@ -47,17 +54,28 @@ pub(crate) fn report(pod: &Value, revision: u64) -> InstanceReport {
 }
 
 fn last_exit(status: &Value) -> Option<&Value> {
-    status.pointer("/state/terminated").or(status.pointer("/lastState/terminated"))
+    status
+        .pointer("/state/terminated")
+        .or(status.pointer("/lastState/terminated"))
 }
 
 /// Why a container has exited or cannot start.
 fn failure(status: &Value) -> Option<String> {
     if let Some(exit) = last_exit(status) {
-        return Some(format!("exited with status {} ({})", exit["exitCode"], text(exit, "/reason")));
+        return Some(format!(
+            "exited with status {} ({})",
+            exit["exitCode"],
+            text(exit, "/reason")
+        ));
     }
     let reason = text(status, "/state/waiting/reason");
     let is_failure = !matches!(reason, "" | "ContainerCreating" | "PodInitializing");
-    is_failure.then(|| format!("cannot start ({reason}): {}", text(status, "/state/waiting/message")))
+    is_failure.then(|| {
+        format!(
+            "cannot start ({reason}): {}",
+            text(status, "/state/waiting/message")
+        )
+    })
 }
 
 #[cfg(test)]
@@ -68,12 +86,23 @@ mod tests {
 
     #[test]
     fn reports_the_cause_of_a_failure() {
-        let failure = |status: Value| report(&json!({"status": {"containerStatuses": [status]}}), 1).failure;
-        assert_eq!(failure(json!({"state": {"waiting": {"reason": "ContainerCreating"}}})), None);
-        let missing = json!({"state": {"waiting": {"reason": "ErrImagePull", "message": "not found"}}});
-        assert_eq!(failure(missing).unwrap(), "cannot start (ErrImagePull): not found");
+        let failure =
+            |status: Value| report(&json!({"status": {"containerStatuses": [status]}}), 1).failure;
+        assert_eq!(
+            failure(json!({"state": {"waiting": {"reason": "ContainerCreating"}}})),
+            None
+        );
+        let missing =
+            json!({"state": {"waiting": {"reason": "ErrImagePull", "message": "not found"}}});
+        assert_eq!(
+            failure(missing).unwrap(),
+            "cannot start (ErrImagePull): not found"
+        );
         let crashing = json!({"state": {"waiting": {"reason": "CrashLoopBackOff"}},
             "lastState": {"terminated": {"exitCode": 137, "reason": "OOMKilled", "message": "loading\n"}}});
-        assert_eq!(failure(crashing).unwrap(), "exited with status 137 (OOMKilled)");
+        assert_eq!(
+            failure(crashing).unwrap(),
+            "exited with status 137 (OOMKilled)"
+        );
     }
 }

@@ -35,7 +35,8 @@ pub struct KubernetesRuntime {
 impl KubernetesRuntime {
     /// Starts reconciling. `client` probes the readiness of Pods, and their output is copied to the directory `logs`.
     pub fn start(state: DesiredState, client: reqwest::Client, logs: PathBuf) -> Self {
-        let ((desired, states), (sender, reports)) = (watch::channel(state), watch::channel(Reports::new()));
+        let ((desired, states), (sender, reports)) =
+            (watch::channel(state), watch::channel(Reports::new()));
         let reconciler = Reconciler {
             client,
             logs,
@@ -46,13 +47,18 @@ impl KubernetesRuntime {
             followers: BTreeMap::new(),
             tasks: JoinSet::new(),
         };
-        Self { desired, reports, task: tokio::spawn(reconciler.run(states, sender)) }
+        Self {
+            desired,
+            reports,
+            task: tokio::spawn(reconciler.run(states, sender)),
+        }
     }
 
     /// Replaces the desired state.
     pub fn update(&self, state: &DesiredState) {
-        self.desired
-            .send_if_modified(|old| *old != *state && std::mem::replace(old, state.clone()) != *state);
+        self.desired.send_if_modified(|old| {
+            *old != *state && std::mem::replace(old, state.clone()) != *state
+        });
     }
 
     /// The status of each instance, by name.
@@ -63,7 +69,10 @@ impl KubernetesRuntime {
     /// Deletes the host's Deployments, unless the cluster does not respond in time.
     pub async fn stop(self) {
         let Self { desired, task, .. } = self;
-        let state = DesiredState { workloads: Vec::new(), ..desired.borrow().clone() };
+        let state = DesiredState {
+            workloads: Vec::new(),
+            ..desired.borrow().clone()
+        };
         drop(desired);
         let remove = async {
             task.await.ok()?;
@@ -91,12 +100,20 @@ struct Reconciler {
 }
 
 impl Reconciler {
-    async fn run(mut self, mut states: watch::Receiver<DesiredState>, reports: watch::Sender<Reports>) {
+    async fn run(
+        mut self,
+        mut states: watch::Receiver<DesiredState>,
+        reports: watch::Sender<Reports>,
+    ) {
         let mut last_error = None;
         loop {
             let state = states.borrow_and_update().clone();
             let result = self.reconcile(&state).await;
-            if let Some(error) = result.as_ref().err().filter(|error| last_error.as_ref() != Some(*error)) {
+            if let Some(error) = result
+                .as_ref()
+                .err()
+                .filter(|error| last_error.as_ref() != Some(*error))
+            {
                 tracing::warn!(%error, "cannot reconcile this host's Pods");
             }
             last_error = result.as_ref().err().cloned();
@@ -124,13 +141,23 @@ impl Reconciler {
             return Ok(cluster.clone());
         }
         self.applied = None;
-        Ok(self.cluster.insert((path.clone(), Cluster::connect(path).await?)).1.clone())
+        Ok(self
+            .cluster
+            .insert((path.clone(), Cluster::connect(path).await?))
+            .1
+            .clone())
     }
 
     async fn reconcile(&mut self, state: &DesiredState) -> Result<Reports, ClusterError> {
         let (cluster, objects) = (self.cluster(state).await?, state.objects());
-        let applied = self.applied.take().filter(|(_, at)| at.elapsed() < RESYNC_INTERVAL);
-        if applied.as_ref().is_some_and(|(applied, _)| *applied == objects) {
+        let applied = self
+            .applied
+            .take()
+            .filter(|(_, at)| at.elapsed() < RESYNC_INTERVAL);
+        if applied
+            .as_ref()
+            .is_some_and(|(applied, _)| *applied == objects)
+        {
             self.applied = applied;
         } else {
             remove_outdated(&cluster, state).await?;
@@ -139,7 +166,8 @@ impl Reconciler {
             // One application's invalid object must not hold up the others.
             for object in objects.iter().filter(|object| !known.contains(object)) {
                 if let Err(error) = cluster.apply(object).await {
-                    self.errors.insert(text(object, "/metadata/name").to_owned(), error);
+                    self.errors
+                        .insert(text(object, "/metadata/name").to_owned(), error);
                 }
             }
             self.applied = self.errors.is_empty().then_some((objects, at));
@@ -153,14 +181,16 @@ impl Reconciler {
             pod["metadata"]["deletionTimestamp"].is_null() && pod["status"]["phase"] != "Failed"
         });
         pods.sort_by_key(|pod| {
-            ["/metadata/creationTimestamp", "/metadata/name"].map(|field| text(pod, field).to_owned())
+            ["/metadata/creationTimestamp", "/metadata/name"]
+                .map(|field| text(pod, field).to_owned())
         });
         let mut instances = Vec::new();
         for workload in &state.workloads {
             let revision = workload.set.revision.to_string();
             let own = pods.iter().filter(|pod| {
                 let labels = &pod["metadata"]["labels"];
-                labels[APPLICATION_LABEL] == workload.name.as_str() && labels[REVISION_LABEL] == revision
+                labels[APPLICATION_LABEL] == workload.name.as_str()
+                    && labels[REVISION_LABEL] == revision
             });
             instances.extend(
                 names(workload)
@@ -175,7 +205,10 @@ impl Reconciler {
             if let Some(dependency) = workload.waits_for.filter(|_| pod.is_null()) {
                 report = InstanceReport::waiting_for(dependency, report.address, report.revision);
             } else if pod.is_null() {
-                let error = self.errors.get(&state.name_of(workload)).or(self.errors.values().next());
+                let error = self
+                    .errors
+                    .get(&state.name_of(workload))
+                    .or(self.errors.values().next());
                 report.note = error.map_or(
                     "its Deployment has no Pod for it; see `kubectl get events`".to_owned(),
                     ToString::to_string,
@@ -189,13 +222,24 @@ impl Reconciler {
     fn follow_logs(&mut self, cluster: &Cluster, instances: &[(String, &Value, &Workload)]) {
         let mut outdated = std::mem::take(&mut self.followers);
         for (name, pod, _) in instances {
-            for container in pods::containers(pod).filter(|status| status["containerID"].is_string()) {
-                let [namespace, pod] =
-                    ["/metadata/namespace", "/metadata/name"].map(|field| text(pod, field).to_owned());
-                let source = LogSource { namespace, pod, container: text(container, "/name").to_owned() };
+            for container in
+                pods::containers(pod).filter(|status| status["containerID"].is_string())
+            {
+                let [namespace, pod] = ["/metadata/namespace", "/metadata/name"]
+                    .map(|field| text(pod, field).to_owned());
+                let source = LogSource {
+                    namespace,
+                    pod,
+                    container: text(container, "/name").to_owned(),
+                };
                 let follower = outdated.remove(&source).unwrap_or_else(|| {
                     let path = self.logs.join(format!("{name}.log"));
-                    self.tasks.spawn(logs::copy(cluster.clone(), source.clone(), path, self.started_at))
+                    self.tasks.spawn(logs::copy(
+                        cluster.clone(),
+                        source.clone(),
+                        path,
+                        self.started_at,
+                    ))
                 });
                 self.followers.insert(source, follower);
             }
@@ -219,17 +263,28 @@ async fn probe(
     mut report: InstanceReport,
 ) -> (String, InstanceReport) {
     if !report.address.ip().is_unspecified() {
-        let response =
-            client.get(format!("https://{}/readyz", report.address)).timeout(PROBE_TIMEOUT).send().await;
+        let response = client
+            .get(format!("https://{}/readyz", report.address))
+            .timeout(PROBE_TIMEOUT)
+            .send()
+            .await;
         report.ready = response.is_ok_and(|response| response.status().is_success());
         report.failure.take_if(|_| report.ready);
-        report.note.push_str(if report.ready { ", ready" } else { ", the readiness probe fails" });
+        report.note.push_str(if report.ready {
+            ", ready"
+        } else {
+            ", the readiness probe fails"
+        });
     }
     (name, report)
 }
 
 async fn remove_outdated(cluster: &Cluster, state: &DesiredState) -> Result<(), ClusterError> {
-    let desired: BTreeSet<String> = state.workloads.iter().map(|workload| state.name_of(workload)).collect();
+    let desired: BTreeSet<String> = state
+        .workloads
+        .iter()
+        .map(|workload| state.name_of(workload))
+        .collect();
     for kind in ["Deployment", "Secret", "ConfigMap"] {
         for object in cluster.list(kind, &state.selector()).await? {
             if !desired.contains(text(&object, "/metadata/name")) {

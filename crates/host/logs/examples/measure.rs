@@ -4,7 +4,11 @@
 //!     measure search DIR QUERY...    measures the latency of finding the newest 100 matches
 //!     measure follow DIR SECONDS     measures the ingestion delay at 5,000 lines/s
 
-#![expect(clippy::unwrap_used, clippy::print_stdout, reason = "a measurement fails by panicking, and prints")]
+#![expect(
+    clippy::unwrap_used,
+    clippy::print_stdout,
+    reason = "a measurement fails by panicking, and prints"
+)]
 
 use std::fs::File;
 use std::io::{BufWriter, Write as _};
@@ -19,7 +23,10 @@ use serde_json::json;
 const BATCH: u64 = 5_000;
 const RATE: u64 = 5_000;
 /// Large enough that retention never applies.
-const LIMITS: Limits = Limits { bytes: 64 << 30, age: Duration::from_secs(365 * 24 * 60 * 60) };
+const LIMITS: Limits = Limits {
+    bytes: 64 << 30,
+    age: Duration::from_secs(365 * 24 * 60 * 60),
+};
 const ROUNDS: usize = 7;
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -62,22 +69,35 @@ fn line(number: u64, rng: &mut Rng) -> Line {
         process: "gateway".to_owned(),
         level: Level::Info,
         message: String::new(),
-        trace: Some(format!("{:016x}{:016x}", rng.below(u64::MAX), rng.below(u64::MAX))),
+        trace: Some(format!(
+            "{:016x}{:016x}",
+            rng.below(u64::MAX),
+            rng.below(u64::MAX)
+        )),
         fields: std::collections::BTreeMap::new(),
     };
-    let mut field = |name: &str, value: serde_json::Value| drop(line.fields.insert(name.to_owned(), value));
+    let mut field =
+        |name: &str, value: serde_json::Value| drop(line.fields.insert(name.to_owned(), value));
     if number.is_multiple_of(3) {
-        let verbs = "posted refused waiting committed moved checked opened closed renewed adopted started";
+        let verbs =
+            "posted refused waiting committed moved checked opened closed renewed adopted started";
         let things = "transfer account batch unit lease replica message customer limit day entry";
         field("account", rng.below(10_000_000_000).into());
         let words = (0..4).map(|_| format!("{} {}", rng.pick(verbs), rng.pick(things)));
         line.message = words.collect::<Vec<_>>().join(" ");
         "shop".clone_into(&mut line.process);
     } else {
-        let status = if rng.below(50) == 0 { rng.pick("409 422 503") } else { rng.pick("200 200 201") };
+        let status = if rng.below(50) == 0 {
+            rng.pick("409 422 503")
+        } else {
+            rng.pick("200 200 201")
+        };
         field("status", status.parse::<u64>().unwrap().into());
         field("duration_us", (300 + rng.below(90_000)).into());
-        line.message = format!("POST /v1/accounts/{}/transfers {status}", rng.below(10_000_000_000));
+        line.message = format!(
+            "POST /v1/accounts/{}/transfers {status}",
+            rng.below(10_000_000_000)
+        );
     }
     if number % 1_000_000 == 999_999 {
         line.message.push_str(" divergence");
@@ -113,7 +133,9 @@ fn search(dir: &Path, queries: &[&str]) -> serde_json::Value {
         let mut matches = 0;
         for _ in 0..ROUNDS {
             let start = Instant::now();
-            let page = logs.search(&filter, Cursor::END, 100, SEARCH_TIMEOUT).unwrap();
+            let page = logs
+                .search(&filter, Cursor::END, 100, SEARCH_TIMEOUT)
+                .unwrap();
             rounds.push(start.elapsed().as_secs_f64() * 1e3);
             matches = page.lines.len();
         }
@@ -123,7 +145,10 @@ fn search(dir: &Path, queries: &[&str]) -> serde_json::Value {
     queries.iter().map(run_query).collect()
 }
 
-#[expect(clippy::cast_precision_loss, reason = "it counts some millions of lines")]
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "it counts some millions of lines"
+)]
 fn follow(dir: &Path, seconds: u64) -> serde_json::Value {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let logs = Logs::open(&dir.join("store"), LIMITS).unwrap();
@@ -137,16 +162,25 @@ fn follow(dir: &Path, seconds: u64) -> serde_json::Value {
     for second in 0..seconds {
         let mut text = String::new();
         for number in 0..RATE {
-            let mut entry = serde_json::Map::from_iter(line(second * RATE + number, &mut rng).fields);
+            let mut entry =
+                serde_json::Map::from_iter(line(second * RATE + number, &mut rng).fields);
             entry.insert("timestamp".to_owned(), Timestamp::now().to_string().into());
-            entry.insert("message".to_owned(), format!("posted transfer {number} of second{second}").into());
+            entry.insert(
+                "message".to_owned(),
+                format!("posted transfer {number} of second{second}").into(),
+            );
             text.extend([&serde_json::Value::Object(entry).to_string(), "\n"]);
         }
         file.write_all(text.as_bytes()).unwrap();
         let wrote = Instant::now();
         // The last line written is the last to be indexed.
         let last = Filter::parse(&format!("\"{} of second{second}\"", RATE - 1)).unwrap();
-        while logs.search(&last, Cursor::END, 1, SEARCH_TIMEOUT).unwrap().lines.is_empty() {
+        while logs
+            .search(&last, Cursor::END, 1, SEARCH_TIMEOUT)
+            .unwrap()
+            .lines
+            .is_empty()
+        {
             std::thread::sleep(Duration::from_millis(5));
         }
         delays.push(wrote.elapsed().as_secs_f64());

@@ -75,12 +75,16 @@ impl Logs {
             searches: Arc::new(Semaphore::new(SEARCHES)),
             tails: Arc::new(Semaphore::new(TAILS)),
         };
-        routes().layer(DefaultBodyLimit::max(2 * BATCH_BYTES_MAX)).with_state(app)
+        routes()
+            .layer(DefaultBodyLimit::max(2 * BATCH_BYTES_MAX))
+            .with_state(app)
     }
 }
 
 fn routes() -> OpenApiRouter<App> {
-    OpenApiRouter::with_openapi(ApiDoc::openapi()).routes(routes!(search, ingest)).routes(routes!(tail))
+    OpenApiRouter::with_openapi(ApiDoc::openapi())
+        .routes(routes!(search, ingest))
+        .routes(routes!(tail))
 }
 
 struct Rejection(Problem);
@@ -131,7 +135,9 @@ fn filter(query: &LogQuery) -> Result<Filter, Rejection> {
         ("trace", &query.trace),
     ];
     for (name, value) in labels {
-        filter = filter.and(name, value.as_deref()).map_err(|e| Rejection::invalid(name, &e))?;
+        filter = filter
+            .and(name, value.as_deref())
+            .map_err(|e| Rejection::invalid(name, &e))?;
     }
     filter.from = time("from", query.from.as_deref())?;
     filter.to = time("to", query.to.as_deref())?;
@@ -140,7 +146,11 @@ fn filter(query: &LogQuery) -> Result<Filter, Rejection> {
 
 fn time(name: &str, text: Option<&str>) -> Result<Option<Timestamp>, Rejection> {
     let text = text.filter(|text| !text.is_empty());
-    text.map(|text| text.parse().map_err(|e: jiff::Error| Rejection::invalid(name, &e))).transpose()
+    text.map(|text| {
+        text.parse()
+            .map_err(|e: jiff::Error| Rejection::invalid(name, &e))
+    })
+    .transpose()
 }
 
 /// Paging parameters.
@@ -165,20 +175,28 @@ async fn search(
     let Paging { limit, before } = paging?.0;
     let limit = limit.unwrap_or(PAGE_DEFAULT);
     if !(1..=PAGE_MAX).contains(&limit) {
-        return Err(Rejection::invalid("limit", &format_args!("{limit} is not between 1 and {PAGE_MAX}")));
+        return Err(Rejection::invalid(
+            "limit",
+            &format_args!("{limit} is not between 1 and {PAGE_MAX}"),
+        ));
     }
     let before = before.filter(|before| !before.is_empty());
     let before = before
         .map_or(Ok(Cursor::END), |before| before.parse())
         .map_err(|e| Rejection::invalid("before", &e))?;
     let Ok(Ok(permit)) = tokio::time::timeout(WAIT_MAX, app.searches.acquire_owned()).await else {
-        return Err(Rejection::new(Code::Overloaded, "too many concurrent log searches; retry later"));
+        return Err(Rejection::new(
+            Code::Overloaded,
+            "too many concurrent log searches; retry later",
+        ));
     };
     let result = tokio::task::spawn_blocking(move || {
         let _permit = permit;
         app.logs.search(&filter, before, limit, SEARCH_TIME)
     });
-    Ok(Json(result.await.map_err(|e| Rejection::new(Code::Internal, e.to_string()))??))
+    Ok(Json(result.await.map_err(|e| {
+        Rejection::new(Code::Internal, e.to_string())
+    })??))
 }
 
 /// Streams new lines as server-sent events. A `missed` event reports lines skipped because the client was too
@@ -192,9 +210,13 @@ async fn tail(
 ) -> Result<impl IntoResponse, Rejection> {
     let filter = filter(&query?.0)?;
     let Ok(permit) = app.tails.try_acquire_owned() else {
-        return Err(Rejection::new(Code::Overloaded, "too many concurrent log tails; retry later"));
+        return Err(Rejection::new(
+            Code::Overloaded,
+            "too many concurrent log tails; retry later",
+        ));
     };
-    let sse = Sse::new(events(&app.logs, filter, permit)).keep_alive(KeepAlive::new().interval(KEEP_ALIVE));
+    let sse = Sse::new(events(&app.logs, filter, permit))
+        .keep_alive(KeepAlive::new().interval(KEEP_ALIVE));
     Ok(([(header::CACHE_CONTROL, "no-store")], sse))
 }
 
@@ -214,7 +236,11 @@ fn events(
     futures_util::StreamExt::flat_map(batches, move |batch| {
         let events: Vec<_> = match batch {
             None => vec![Event::default().event("missed").data("{}")],
-            Some(lines) => lines.iter().filter(|line| filter.matches(line)).map(event).collect(),
+            Some(lines) => lines
+                .iter()
+                .filter(|line| filter.matches(line))
+                .map(event)
+                .collect(),
         };
         stream::iter(events.into_iter().map(Ok))
     })
@@ -234,5 +260,7 @@ async fn ingest(
 ) -> Result<Json<AckOffset>, Rejection> {
     let Json(batch) = batch?;
     let result = tokio::task::spawn_blocking(move || app.logs.ingest(batch)).await;
-    Ok(Json(result.map_err(|e| Rejection::new(Code::Internal, e.to_string()))??))
+    Ok(Json(result.map_err(|e| {
+        Rejection::new(Code::Internal, e.to_string())
+    })??))
 }

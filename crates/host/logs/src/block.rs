@@ -16,7 +16,10 @@ pub(crate) fn pack(lines: &[(i64, &Line)]) -> Vec<(Vec<i64>, Vec<u8>)> {
     for (id, line) in lines {
         let json = serde_json::to_string(line).expect("log lines serialize");
         if ids.len() == LINES_MAX || !ids.is_empty() && text.len() + json.len() > BYTES_MAX {
-            blocks.push((std::mem::take(&mut ids), compressed(&std::mem::take(&mut text))));
+            blocks.push((
+                std::mem::take(&mut ids),
+                compressed(&std::mem::take(&mut text)),
+            ));
         }
         ids.push(*id);
         let _ = writeln!(text, "{id} {json}");
@@ -37,7 +40,9 @@ pub(crate) struct Block(String);
 impl Block {
     pub(crate) fn unpack(bytes: &[u8]) -> Result<Self, String> {
         let text = lz4_flex::decompress_size_prepended(bytes).map_err(|error| error.to_string())?;
-        String::from_utf8(text).map(Self).map_err(|error| error.to_string())
+        String::from_utf8(text)
+            .map(Self)
+            .map_err(|error| error.to_string())
     }
 
     pub(crate) fn line(&self, id: i64) -> Result<Line, String> {
@@ -48,8 +53,13 @@ impl Block {
     }
 
     pub(crate) fn lines(&self) -> Result<Vec<Line>, String> {
-        let json = |line: &str| line.split_once(' ').map_or_else(String::new, |(_, json)| json.to_owned());
+        let json = |line: &str| {
+            line.split_once(' ')
+                .map_or_else(String::new, |(_, json)| json.to_owned())
+        };
         let lines = self.0.lines().map(|line| serde_json::from_str(&json(line)));
-        lines.collect::<Result<_, _>>().map_err(|error| error.to_string())
+        lines
+            .collect::<Result<_, _>>()
+            .map_err(|error| error.to_string())
     }
 }

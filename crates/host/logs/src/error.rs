@@ -40,7 +40,10 @@ impl Error {
         match self {
             Self::Corrupt { .. } => true,
             Self::Segment { source, .. } => {
-                matches!(source.sqlite_error_code(), Some(DatabaseCorrupt | NotADatabase))
+                matches!(
+                    source.sqlite_error_code(),
+                    Some(DatabaseCorrupt | NotADatabase)
+                )
             }
             Self::File { .. } => false,
         }

@@ -23,7 +23,11 @@ pub(crate) struct Exporter {
 impl Exporter {
     /// Exports local lines until cancelled, resuming from the stored offset.
     pub(crate) async fn run(&self, from: HostId) {
-        let offset = self.logs.position(self.name).and_then(|text| text.parse().ok()).unwrap_or(0);
+        let offset = self
+            .logs
+            .position(self.name)
+            .and_then(|text| text.parse().ok())
+            .unwrap_or(0);
         self.logs.deliver(from, offset, self).await;
     }
 
@@ -46,7 +50,13 @@ impl Receiver for Exporter {
             return Ok(batch.to);
         }
         if let Some(body) = (self.body)(&batch.lines) {
-            let response = self.client.post(&self.url).timeout(TIMEOUT).json(&body).send().await?;
+            let response = self
+                .client
+                .post(&self.url)
+                .timeout(TIMEOUT)
+                .json(&body)
+                .send()
+                .await?;
             let status = response.status();
             if status == StatusCode::TOO_MANY_REQUESTS || status.is_server_error() {
                 response.error_for_status()?; // Retried by the caller.

@@ -63,7 +63,9 @@ impl Filter {
         while !rest.is_empty() {
             let raw;
             (raw, rest) = split_term(rest);
-            let (negated, raw) = raw.strip_prefix('-').map_or((false, raw), |raw| (true, raw));
+            let (negated, raw) = raw
+                .strip_prefix('-')
+                .map_or((false, raw), |raw| (true, raw));
             let unquote = |raw: &str| raw.replace('"', "");
             let named = raw.split_once('=').filter(|(name, _)| is_name(name));
             let predicate = match named {
@@ -77,24 +79,35 @@ impl Filter {
 
     /// Adds the condition `name=value`, unless the value is absent or empty.
     pub fn and(mut self, name: &str, value: Option<&str>) -> Result<Self, FilterError> {
-        let predicate = value.filter(|value| !value.is_empty()).map(|value| Predicate::named(name, value));
+        let predicate = value
+            .filter(|value| !value.is_empty())
+            .map(|value| Predicate::named(name, value));
         self.push(false, predicate.transpose()?)?;
         Ok(self)
     }
 
     fn push(&mut self, negated: bool, predicate: Option<Predicate>) -> Result<(), FilterError> {
-        self.terms.extend(predicate.map(|predicate| Term { negated, predicate }));
-        if self.terms.len() > TERMS_MAX { Err(FilterError::TooLong) } else { Ok(()) }
+        self.terms
+            .extend(predicate.map(|predicate| Term { negated, predicate }));
+        if self.terms.len() > TERMS_MAX {
+            Err(FilterError::TooLong)
+        } else {
+            Ok(())
+        }
     }
 
     /// Whether the line matches. This is authoritative; the index only selects candidates.
     pub fn matches(&self, line: &Line) -> bool {
-        if self.from.is_some_and(|from| line.time < from) || self.to.is_some_and(|to| line.time >= to) {
+        if self.from.is_some_and(|from| line.time < from)
+            || self.to.is_some_and(|to| line.time >= to)
+        {
             return false;
         }
         // Tokenize lazily and at most once.
         let mut words = None;
-        self.terms.iter().all(|term| term.predicate.matches(line, &mut words) != term.negated)
+        self.terms
+            .iter()
+            .all(|term| term.predicate.matches(line, &mut words) != term.negated)
     }
 
     /// An FTS5 query for a superset of the matches, or `None` if there are no terms.
@@ -102,9 +115,17 @@ impl Filter {
         if self.terms.is_empty() {
             return None;
         }
-        let expected: Vec<String> =
-            self.terms.iter().filter(|term| !term.negated).map(|term| term.predicate.for_index()).collect();
-        let mut query = if expected.is_empty() { any_of(Level::ALL) } else { expected.join(" AND ") };
+        let expected: Vec<String> = self
+            .terms
+            .iter()
+            .filter(|term| !term.negated)
+            .map(|term| term.predicate.for_index())
+            .collect();
+        let mut query = if expected.is_empty() {
+            any_of(Level::ALL)
+        } else {
+            expected.join(" AND ")
+        };
         for term in self.terms.iter().filter(|term| term.negated) {
             // Only terms that the index matches exactly can be negated there.
             if let Predicate::Words { words, .. } = &term.predicate {
@@ -128,14 +149,19 @@ fn split_term(query: &str) -> (&str, &str) {
 
 fn is_name(text: &str) -> bool {
     text.starts_with(char::is_alphanumeric)
-        && text.chars().all(|char| char.is_alphanumeric() || matches!(char, '_' | '.' | '-'))
+        && text
+            .chars()
+            .all(|char| char.is_alphanumeric() || matches!(char, '_' | '.' | '-'))
 }
 
 impl Predicate {
     /// `None` if the text has no words.
     fn words(text: &str) -> Option<Self> {
         let words = tokenizer::tokenize(text);
-        (!words.is_empty()).then(|| Self::Words { words, text: folded(text).into_owned() })
+        (!words.is_empty()).then(|| Self::Words {
+            words,
+            text: folded(text).into_owned(),
+        })
     }
 
     fn named(name: &str, value: &str) -> Result<Self, FilterError> {
@@ -144,7 +170,10 @@ impl Predicate {
             "trace" => Self::Trace(folded(value).into_owned()),
             _ => match Label::ALL.into_iter().find(|label| label.name() == name) {
                 Some(label) => Self::Label(label, folded(value).into_owned()),
-                None => Self::Field { name: name.to_owned(), words: tokenizer::tokenize(value) },
+                None => Self::Field {
+                    name: name.to_owned(),
+                    words: tokenizer::tokenize(value),
+                },
             },
         })
     }
@@ -152,7 +181,11 @@ impl Predicate {
     fn matches(&self, line: &Line, tokens: &mut Option<Vec<String>>) -> bool {
         match self {
             Self::Words { words, text } => {
-                let is = |label: Label| label.value(line).is_some_and(|value| folded(value) == text.as_str());
+                let is = |label: Label| {
+                    label
+                        .value(line)
+                        .is_some_and(|value| folded(value) == text.as_str())
+                };
                 Label::ALL.into_iter().any(is)
                     || tokenizer::contains_phrase(
                         tokens.get_or_insert_with(|| tokenizer::tokenize_line(line)),
@@ -163,11 +196,14 @@ impl Predicate {
                 .fields
                 .get(name)
                 .is_some_and(|value| tokenizer::tokenize(&text_of(value)).starts_with(words)),
-            Self::Label(label, expected) => {
-                label.value(line).is_some_and(|value| folded(value) == expected.as_str())
-            }
+            Self::Label(label, expected) => label
+                .value(line)
+                .is_some_and(|value| folded(value) == expected.as_str()),
             Self::Level(minimum) => line.level >= *minimum,
-            Self::Trace(trace) => line.trace.as_ref().is_some_and(|of| folded(of) == trace.as_str()),
+            Self::Trace(trace) => line
+                .trace
+                .as_ref()
+                .is_some_and(|of| folded(of) == trace.as_str()),
         }
     }
 
@@ -194,12 +230,18 @@ impl Predicate {
 
 fn phrase(words: &[String]) -> String {
     // An empty phrase matches every line.
-    if words.is_empty() { any_of(Level::ALL) } else { format!("\"{}\"", words.join(" ")) }
+    if words.is_empty() {
+        any_of(Level::ALL)
+    } else {
+        format!("\"{}\"", words.join(" "))
+    }
 }
 
 fn any_of(levels: impl IntoIterator<Item = Level>) -> String {
-    let words: Vec<String> =
-        levels.into_iter().map(|level| format!("\"{}\"", Label::Level.token(level.as_str()))).collect();
+    let words: Vec<String> = levels
+        .into_iter()
+        .map(|level| format!("\"{}\"", Label::Level.token(level.as_str())))
+        .collect();
     format!("({})", words.join(" OR "))
 }
 
@@ -210,10 +252,16 @@ mod tests {
 
     #[test]
     fn query_semantics() {
-        let mut line = line("2026-12-18T19:20:00Z", "Payment refused: no such account 62170000");
+        let mut line = line(
+            "2026-12-18T19:20:00Z",
+            "Payment refused: no such account 62170000",
+        );
         line.trace = Some("4bf92f3577b34da6a3ce929d0e0e4736".to_owned());
-        line.fields =
-            [("status".to_owned(), 422.into()), ("path".to_owned(), "/v1/transfers/7".into())].into();
+        line.fields = [
+            ("status".to_owned(), 422.into()),
+            ("path".to_owned(), "/v1/transfers/7".into()),
+        ]
+        .into();
         let matching = [
             "",
             "payment",
@@ -252,9 +300,24 @@ mod tests {
             assert!(!Filter::parse(query).unwrap().matches(&line), "{query}");
         }
         assert!(Filter::parse("level=loud").is_err());
-        assert_eq!(Filter::parse(&"a ".repeat(TERMS_MAX + 1)), Err(FilterError::TooLong));
+        assert_eq!(
+            Filter::parse(&"a ".repeat(TERMS_MAX + 1)),
+            Err(FilterError::TooLong)
+        );
         let second = |time: &str| Some(time.parse().unwrap());
-        assert!(Filter { from: second("2026-12-18T19:20:00Z"), ..Filter::default() }.matches(&line));
-        assert!(!Filter { to: second("2026-12-18T19:20:00Z"), ..Filter::default() }.matches(&line));
+        assert!(
+            Filter {
+                from: second("2026-12-18T19:20:00Z"),
+                ..Filter::default()
+            }
+            .matches(&line)
+        );
+        assert!(
+            !Filter {
+                to: second("2026-12-18T19:20:00Z"),
+                ..Filter::default()
+            }
+            .matches(&line)
+        );
     }
 }

@@ -58,12 +58,17 @@ impl Logs {
 
     /// Polls every file once. Returns true if more data is pending.
     fn poll_files(&self, dc: &DcId, dir: &Path) -> Result<bool, Error> {
-        let mut batch = WriteBatch { local: true, ..WriteBatch::default() };
+        let mut batch = WriteBatch {
+            local: true,
+            ..WriteBatch::default()
+        };
         let (mut bytes, mut more) = (0, false);
         for (name, path) in files(dir) {
             let source = format!("file {}", path.display());
-            let last =
-                self.position(&source).and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
+            let last = self
+                .position(&source)
+                .and_then(|text| serde_json::from_str(&text).ok())
+                .unwrap_or_default();
             let read = match read_new(&path, &last) {
                 Ok(read) => read,
                 Err(error) => {
@@ -76,13 +81,20 @@ impl Logs {
             }
             more |= read.more;
             bytes += read.text.len();
-            batch.lines.append(&mut parse::read(&Origin::new(dc, &name), &read.text, Timestamp::now()));
+            batch.lines.append(&mut parse::read(
+                &Origin::new(dc, &name),
+                &read.text,
+                Timestamp::now(),
+            ));
             let position = serde_json::to_string(&read.position).expect("positions serialize");
             batch.positions.insert(source, position);
             if bytes >= BATCH_BYTES {
                 self.commit(std::mem::replace(
                     &mut batch,
-                    WriteBatch { local: true, ..WriteBatch::default() },
+                    WriteBatch {
+                        local: true,
+                        ..WriteBatch::default()
+                    },
                 ))?;
                 bytes = 0;
             }
@@ -94,9 +106,14 @@ impl Logs {
 
 /// Log files by their stem.
 fn files(dir: &Path) -> BTreeMap<String, PathBuf> {
-    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let entries = std::fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path());
     let logs = entries.filter(|path| path.extension().is_some_and(|extension| extension == "log"));
-    logs.filter_map(|path| Some((path.file_stem()?.to_str()?.to_owned(), path))).collect()
+    logs.filter_map(|path| Some((path.file_stem()?.to_str()?.to_owned(), path)))
+        .collect()
 }
 
 /// Newly read text.
@@ -116,7 +133,11 @@ fn read_new(path: &Path, last: &Position) -> io::Result<Chunk> {
     rotated.push(".1");
     if let Ok(mut file) = File::open(rotated) {
         // A different fingerprint means several rotations, so this file is entirely unread.
-        let from = if is_same(&mut file, last)? { last.clone() } else { Position::default() };
+        let from = if is_same(&mut file, last)? {
+            last.clone()
+        } else {
+            Position::default()
+        };
         let read = read_from(file, &from)?;
         if read.position.offset > from.offset {
             return Ok(Chunk { more: true, ..read });
@@ -148,5 +169,12 @@ fn read_from(mut file: File, from: &Position) -> io::Result<Chunk> {
         None => 0,
     };
     let text = String::from_utf8_lossy(&bytes[..end]).into_owned();
-    Ok(Chunk { text, position: Position { head, offset: from.offset + end as u64 }, more: full })
+    Ok(Chunk {
+        text,
+        position: Position {
+            head,
+            offset: from.offset + end as u64,
+        },
+        more: full,
+    })
 }

@@ -12,7 +12,9 @@ use serde_json::Value;
 use utoipa::ToSchema;
 
 /// Severity, ordered from lowest to highest.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {
     /// Fine-grained tracing.
@@ -29,7 +31,13 @@ pub enum Level {
 
 impl Level {
     /// All levels in ascending severity.
-    pub const ALL: [Self; 5] = [Self::Trace, Self::Debug, Self::Info, Self::Warn, Self::Error];
+    pub const ALL: [Self; 5] = [
+        Self::Trace,
+        Self::Debug,
+        Self::Info,
+        Self::Warn,
+        Self::Error,
+    ];
 
     /// The lowercase name.
     pub fn as_str(self) -> &'static str {
@@ -58,7 +66,9 @@ impl FromStr for Level {
     type Err = LevelError;
 
     fn from_str(word: &str) -> Result<Self, LevelError> {
-        let result = Self::ALL.into_iter().find(|level| level.as_str().eq_ignore_ascii_case(word));
+        let result = Self::ALL
+            .into_iter()
+            .find(|level| level.as_str().eq_ignore_ascii_case(word));
         result.ok_or_else(|| LevelError(word.to_owned()))
     }
 }
@@ -92,10 +102,22 @@ pub struct Line {
 /// Human-readable form without the origin: `2026-12-18T19:20:00.123Z WARN rejected status=422`.
 impl fmt::Display for Line {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:.3} {:>5} {}", self.time, self.level.as_str().to_uppercase(), self.message)?;
-        let unit = self.unit.as_ref().map(|unit| ("unit", Cow::from(unit.as_str())));
+        write!(
+            f,
+            "{:.3} {:>5} {}",
+            self.time,
+            self.level.as_str().to_uppercase(),
+            self.message
+        )?;
+        let unit = self
+            .unit
+            .as_ref()
+            .map(|unit| ("unit", Cow::from(unit.as_str())));
         let trace = self.trace.as_ref().map(|trace| ("trace", Cow::from(trace)));
-        let fields = self.fields.iter().map(|(name, value)| (name.as_str(), text_of(value)));
+        let fields = self
+            .fields
+            .iter()
+            .map(|(name, value)| (name.as_str(), text_of(value)));
         for (name, value) in fields.chain(unit).chain(trace) {
             if value.contains(char::is_whitespace) {
                 write!(f, " {name}={value:?}")?;

@@ -14,7 +14,15 @@ impl Logs {
     pub async fn send_to_loki(&self, from: HostId, url: &str, client: reqwest::Client) {
         let url = format!("{}/loki/api/v1/push", url.trim_end_matches('/'));
         let body = |lines: &[Line]| Some(push(lines));
-        Exporter { name: "loki", url, client, logs: self.clone(), body }.run(from).await;
+        Exporter {
+            name: "loki",
+            url,
+            client,
+            logs: self.clone(),
+            body,
+        }
+        .run(from)
+        .await;
     }
 }
 
@@ -31,11 +39,20 @@ fn push(lines: &[Line]) -> Value {
         labels.extend(line.unit.as_ref().map(|unit| ("unit", unit.as_str())));
         let mut text: serde_json::Map<String, Value> = line.fields.clone().into_iter().collect();
         text.insert("message".to_owned(), line.message.as_str().into());
-        text.extend(line.trace.as_ref().map(|trace| ("trace".to_owned(), trace.as_str().into())));
-        let entry = json!([line.time.as_nanosecond().to_string(), Value::Object(text).to_string()]);
+        text.extend(
+            line.trace
+                .as_ref()
+                .map(|trace| ("trace".to_owned(), trace.as_str().into())),
+        );
+        let entry = json!([
+            line.time.as_nanosecond().to_string(),
+            Value::Object(text).to_string()
+        ]);
         streams.entry(labels).or_default().push(entry);
     }
-    let streams = streams.into_iter().map(|(labels, values)| json!({"stream": labels, "values": values}));
+    let streams = streams
+        .into_iter()
+        .map(|(labels, values)| json!({"stream": labels, "values": values}));
     json!({"streams": streams.collect::<Vec<_>>()})
 }
 

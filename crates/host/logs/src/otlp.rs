@@ -21,29 +21,55 @@ impl Logs {
     /// Exports local spans to the OTLP receiver at `url` until cancelled, resuming from the stored offset.
     pub async fn send_to_otlp(&self, from: HostId, url: &str, client: reqwest::Client) {
         let url = format!("{}/v1/traces", url.trim_end_matches('/'));
-        Exporter { name: "otlp", url, client, logs: self.clone(), body: export }.run(from).await;
+        Exporter {
+            name: "otlp",
+            url,
+            client,
+            logs: self.clone(),
+            body: export,
+        }
+        .run(from)
+        .await;
     }
 }
 
 /// Builds a request with one resource per process and data center; `None` if the lines contain no spans.
 fn export(lines: &[Line]) -> Option<serde_json::Value> {
     let mut resources = BTreeMap::<_, Vec<_>>::new();
-    for (line, span) in lines.iter().filter_map(|line| Some((line, to_otlp(Span::from_line(line)?)?))) {
-        resources.entry((&line.process, &line.dc)).or_default().push(span);
+    for (line, span) in lines
+        .iter()
+        .filter_map(|line| Some((line, to_otlp(Span::from_line(line)?)?)))
+    {
+        resources
+            .entry((&line.process, &line.dc))
+            .or_default()
+            .push(span);
     }
     let resources = resources.into_iter().map(|((process, dc), spans)| {
         let attributes = vec![
             attribute("service.name", StringValue(process.clone())),
             attribute("cloud.availability_zone", StringValue(dc.to_string())),
         ];
-        let scope = Some(InstrumentationScope { name: "dujiang".to_owned(), ..Default::default() });
+        let scope = Some(InstrumentationScope {
+            name: "dujiang".to_owned(),
+            ..Default::default()
+        });
         ResourceSpans {
-            resource: Some(Resource { attributes, ..Default::default() }),
-            scope_spans: vec![ScopeSpans { scope, spans, ..Default::default() }],
+            resource: Some(Resource {
+                attributes,
+                ..Default::default()
+            }),
+            scope_spans: vec![ScopeSpans {
+                scope,
+                spans,
+                ..Default::default()
+            }],
             ..Default::default()
         }
     });
-    let request = ExportTraceServiceRequest { resource_spans: resources.collect() };
+    let request = ExportTraceServiceRequest {
+        resource_spans: resources.collect(),
+    };
     (!request.resource_spans.is_empty()).then(|| serde_json::json!(request))
 }
 
@@ -51,10 +77,22 @@ fn export(lines: &[Line]) -> Option<serde_json::Value> {
 fn to_otlp(span: Span) -> Option<otlp::Span> {
     let id = |hex: &str| HEXLOWER_PERMISSIVE.decode(hex.as_bytes()).ok();
     let start = u64::try_from(span.start.as_nanosecond()).ok()?;
-    let unit = span.unit.map(|unit| attribute("dujiang.unit", StringValue(unit.to_string())));
-    let status = span.status.map(|status| attribute("http.response.status_code", IntValue(status.into())));
-    let kind = if status.is_some() { SpanKind::Server } else { SpanKind::Internal };
-    let code = if span.status >= Some(500) { StatusCode::Error } else { StatusCode::Unset };
+    let unit = span
+        .unit
+        .map(|unit| attribute("dujiang.unit", StringValue(unit.to_string())));
+    let status = span
+        .status
+        .map(|status| attribute("http.response.status_code", IntValue(status.into())));
+    let kind = if status.is_some() {
+        SpanKind::Server
+    } else {
+        SpanKind::Internal
+    };
+    let code = if span.status >= Some(500) {
+        StatusCode::Error
+    } else {
+        StatusCode::Unset
+    };
     Some(otlp::Span {
         trace_id: id(&span.trace)?,
         span_id: id(&span.id)?,
@@ -64,13 +102,20 @@ fn to_otlp(span: Span) -> Option<otlp::Span> {
         start_time_unix_nano: start,
         end_time_unix_nano: start.saturating_add(span.duration_us.saturating_mul(1_000)),
         attributes: unit.into_iter().chain(status).collect(),
-        status: Some(Status { code: code.into(), ..Default::default() }),
+        status: Some(Status {
+            code: code.into(),
+            ..Default::default()
+        }),
         ..Default::default()
     })
 }
 
 fn attribute(key: &str, value: Value) -> KeyValue {
-    KeyValue { key: key.to_owned(), value: Some(AnyValue { value: Some(value) }), ..Default::default() }
+    KeyValue {
+        key: key.to_owned(),
+        value: Some(AnyValue { value: Some(value) }),
+        ..Default::default()
+    }
 }
 
 #[cfg(test)]
@@ -84,15 +129,19 @@ mod tests {
     fn exports_only_spans() {
         assert_eq!(export(&[line("2026-12-18T10:00:00Z", "one")]), None);
         let mut failed = span();
-        failed
-            .fields
-            .extend([("status".to_owned(), 503.into()), ("parent_id".to_owned(), "b7ad6b7169203331".into())]);
+        failed.fields.extend([
+            ("status".to_owned(), 503.into()),
+            ("parent_id".to_owned(), "b7ad6b7169203331".into()),
+        ]);
         let request = export(&[span(), line("2026-12-18T10:00:00Z", "one"), failed]).unwrap();
         let spans = &request["resourceSpans"][0]["scopeSpans"][0]["spans"];
         assert_eq!(spans.as_array().unwrap().len(), 2);
         assert_eq!(spans[0]["startTimeUnixNano"], "1797587999998500000");
         assert_eq!(spans[0]["endTimeUnixNano"], "1797588000000000000");
-        assert_eq!((&spans[0]["kind"], &spans[1]["kind"]), (&json!(1), &json!(2)));
+        assert_eq!(
+            (&spans[0]["kind"], &spans[1]["kind"]),
+            (&json!(1), &json!(2))
+        );
         assert_eq!(
             (&spans[1]["status"]["code"], &spans[1]["parentSpanId"]),
             (&json!(2), &json!("b7ad6b7169203331"))

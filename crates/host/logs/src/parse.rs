@@ -27,15 +27,23 @@ pub(crate) struct Origin {
 impl Origin {
     /// `postgres-unit-1` is the database of `unit-1`, `shop-0` the first instance of `shop`.
     pub(crate) fn new(dc: &DcId, name: &str) -> Self {
-        let unit = name.strip_prefix(POSTGRES).and_then(|rest| UnitId::new(rest.strip_prefix('-')?).ok());
-        let numbered =
-            name.rsplit_once('-').filter(|(_, number)| number.bytes().all(|byte| byte.is_ascii_digit()));
+        let unit = name
+            .strip_prefix(POSTGRES)
+            .and_then(|rest| UnitId::new(rest.strip_prefix('-')?).ok());
+        let numbered = name
+            .rsplit_once('-')
+            .filter(|(_, number)| number.bytes().all(|byte| byte.is_ascii_digit()));
         let (process, instance) = match (&unit, numbered) {
             (Some(_), _) => (POSTGRES, None),
             (None, Some((program, _))) => (program, Some(name.to_owned())),
             (None, None) => (name, None),
         };
-        Self { dc: dc.clone(), process: process.to_owned(), unit, instance }
+        Self {
+            dc: dc.clone(),
+            process: process.to_owned(),
+            unit,
+            instance,
+        }
     }
 
     fn line(&self, time: Timestamp, level: Level, message: String) -> Line {
@@ -47,7 +55,11 @@ impl Origin {
             level,
             message,
             trace: None,
-            fields: self.instance.iter().map(|name| ("instance".to_owned(), name.clone().into())).collect(),
+            fields: self
+                .instance
+                .iter()
+                .map(|name| ("instance".to_owned(), name.clone().into()))
+                .collect(),
         }
     }
 }
@@ -70,7 +82,11 @@ pub(crate) fn read(origin: &Origin, text: &str, now: Timestamp) -> Vec<Line> {
             }
         } else {
             let time = lines.last().map_or(now, |last| last.time);
-            let level = if text.contains(" panicked at ") { Level::Error } else { Level::Info };
+            let level = if text.contains(" panicked at ") {
+                Level::Error
+            } else {
+                Level::Info
+            };
             lines.push(origin.line(time, level, text.to_owned()));
         }
     }
@@ -80,7 +96,8 @@ pub(crate) fn read(origin: &Origin, text: &str, now: Timestamp) -> Vec<Line> {
 /// Formats a JSON log line for humans. Other text is returned unchanged.
 pub fn readable(text: &str) -> Cow<'_, str> {
     let nowhere = DcId::new("nowhere").expect("a valid name");
-    json(&Origin::new(&nowhere, ""), text).map_or(Cow::Borrowed(text), |line| line.to_string().into())
+    json(&Origin::new(&nowhere, ""), text)
+        .map_or(Cow::Borrowed(text), |line| line.to_string().into())
 }
 
 fn truncate(text: &str) -> &str {
@@ -103,7 +120,9 @@ fn level_of(word: &str) -> Level {
 }
 
 fn json(origin: &Origin, text: &str) -> Option<Line> {
-    let mut fields: Map<String, Value> = text.starts_with('{').then(|| serde_json::from_str(text).ok())??;
+    let mut fields: Map<String, Value> = text
+        .starts_with('{')
+        .then(|| serde_json::from_str(text).ok())??;
     // Merge the fields of the enclosing tracing span.
     if let Some(Value::Object(span)) = fields.remove("span") {
         for (name, value) in span.into_iter().filter(|(name, _)| name != "name") {
@@ -111,8 +130,12 @@ fn json(origin: &Origin, text: &str) -> Option<Line> {
         }
     }
     let mut take = |names: &[&str]| {
-        let name = names.iter().find(|name| fields.get(**name).is_some_and(Value::is_string))?;
-        fields.remove(*name).and_then(|value| value.as_str().map(str::to_owned))
+        let name = names
+            .iter()
+            .find(|name| fields.get(**name).is_some_and(Value::is_string))?;
+        fields
+            .remove(*name)
+            .and_then(|value| value.as_str().map(str::to_owned))
     };
     let time = take(&["timestamp", "at", "ts"])?.parse().ok()?;
     let level = take(&["level"]).map(|level| level_of(&level));
@@ -136,14 +159,19 @@ fn json(origin: &Origin, text: &str) -> Option<Line> {
 
 /// Message for an access log entry: `POST /v1/orders 201`.
 fn request(fields: &Map<String, Value>) -> String {
-    let parts = ["method", "path", "status"].into_iter().filter_map(|name| fields.get(name));
+    let parts = ["method", "path", "status"]
+        .into_iter()
+        .filter_map(|name| fields.get(name));
     let parts: Vec<_> = parts.map(crate::line::text_of).collect();
     parts.join(" ")
 }
 
 /// 32 hexadecimal digits, as in a `traceparent`.
 fn is_trace(word: &str) -> bool {
-    word.len() == 32 && word.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+    word.len() == 32
+        && word
+            .bytes()
+            .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
 /// A PostgreSQL line with the agent's `log_line_prefix`: `%m [%p] %e %q%a %u@%d `.
@@ -166,22 +194,40 @@ impl<'t> Postgres<'t> {
         let (state, rest) = rest.split_once(' ')?;
         let (before, message) = rest.split_once(":  ")?;
         let (session, severity) = before.rsplit_once(' ').unwrap_or(("", before));
-        severity.starts_with(|char: char| char.is_ascii_uppercase()).then_some(())?;
+        severity
+            .starts_with(|char: char| char.is_ascii_uppercase())
+            .then_some(())?;
         // The SDK prefixes `application_name` with the trace ID of a sampled request.
         let named = session.split_once(' ').filter(|(first, _)| is_trace(first));
         let (trace, session) = named.map_or((None, session), |(trace, rest)| (Some(trace), rest));
-        Some(Self { time, pid, state, trace, session: session.trim(), severity, message })
+        Some(Self {
+            time,
+            pid,
+            state,
+            trace,
+            session: session.trim(),
+            severity,
+            message,
+        })
     }
 
     /// Appends the line, or merges DETAIL, HINT and similar lines into the preceding one.
     fn add_to(self, lines: &mut Vec<Line>, origin: &Origin) {
-        let is_detail =
-            ["DETAIL", "HINT", "STATEMENT", "CONTEXT", "QUERY", "LOCATION"].contains(&self.severity);
+        let is_detail = [
+            "DETAIL",
+            "HINT",
+            "STATEMENT",
+            "CONTEXT",
+            "QUERY",
+            "LOCATION",
+        ]
+        .contains(&self.severity);
         if is_detail
             && let Some(last) = lines.last_mut()
             && last.fields.get("pid").is_some_and(|pid| pid == self.pid)
         {
-            last.fields.insert(self.severity.to_lowercase(), self.message.into());
+            last.fields
+                .insert(self.severity.to_lowercase(), self.message.into());
             return;
         }
         let mut line = origin.line(self.time, level_of(self.severity), self.message.to_owned());
@@ -191,7 +237,8 @@ impl<'t> Postgres<'t> {
             line.fields.insert("sqlstate".to_owned(), self.state.into());
         }
         if !self.session.is_empty() {
-            line.fields.insert("session".to_owned(), self.session.into());
+            line.fields
+                .insert("session".to_owned(), self.session.into());
         }
         lines.push(line);
     }
@@ -223,7 +270,13 @@ mod tests {
         ];
         for (name, process, unit) in cases {
             let origin = Origin::new(&dc, name);
-            assert_eq!((origin.process.as_str(), origin.unit.as_ref().map(UnitId::as_str)), (process, unit));
+            assert_eq!(
+                (
+                    origin.process.as_str(),
+                    origin.unit.as_ref().map(UnitId::as_str)
+                ),
+                (process, unit)
+            );
         }
     }
 
@@ -241,8 +294,12 @@ mod tests {
         assert_eq!(
             line.fields,
             BTreeMap::from(
-                [("code", json!(7)), ("instance", json!("shop-0")), ("target", json!("shop"))]
-                    .map(|(name, value)| (name.to_owned(), value))
+                [
+                    ("code", json!(7)),
+                    ("instance", json!("shop-0")),
+                    ("target", json!("shop"))
+                ]
+                .map(|(name, value)| (name.to_owned(), value))
             )
         );
     }
@@ -251,7 +308,10 @@ mod tests {
     fn parses_access_log() {
         let text = r#"{"at":"2026-12-18T19:20:00Z","method":"POST","path":"/v1/x","status":503,"unit":null,"upstream":null}"#;
         let line = read_one("gateway", text);
-        assert_eq!((line.message.as_str(), line.level, line.unit), ("POST /v1/x 503", Level::Warn, None));
+        assert_eq!(
+            (line.message.as_str(), line.level, line.unit),
+            ("POST /v1/x 503", Level::Warn, None)
+        );
         assert!(!line.fields.contains_key("upstream"));
     }
 
@@ -272,13 +332,30 @@ mod tests {
              {prefix} STATEMENT:  insert into x:  y\n"
         );
         let line = read_one("postgres-unit-1", &text);
-        assert_eq!((line.level, line.message.as_str()), (Level::Error, "duplicate key\nin two lines"));
+        assert_eq!(
+            (line.level, line.message.as_str()),
+            (Level::Error, "duplicate key\nin two lines")
+        );
         assert_eq!(line.time.to_string(), "2026-12-18T19:20:00.123Z");
-        let fields =
-            ["sqlstate", "detail", "statement", "session"].map(|name| line.fields[name].as_str().unwrap());
-        assert_eq!(fields, ["23505", "Key (id)=(1) exists.", "insert into x:  y", "shop shop@shop"]);
+        let fields = ["sqlstate", "detail", "statement", "session"]
+            .map(|name| line.fields[name].as_str().unwrap());
+        assert_eq!(
+            fields,
+            [
+                "23505",
+                "Key (id)=(1) exists.",
+                "insert into x:  y",
+                "shop shop@shop"
+            ]
+        );
         let text = "2026-12-18 19:20:00.123 UTC [7] 00000 LOG:  database system is ready";
-        assert_eq!(read_one("postgres-unit-1", text).fields.keys().collect::<Vec<_>>(), ["pid"]);
+        assert_eq!(
+            read_one("postgres-unit-1", text)
+                .fields
+                .keys()
+                .collect::<Vec<_>>(),
+            ["pid"]
+        );
     }
 
     #[test]
@@ -288,10 +365,16 @@ mod tests {
             "2026-12-18 19:20:00.123 UTC [71] 00000 {trace} shop shop@shop LOG:  duration: 1204.3 ms  execute s7: SELECT 1"
         );
         let line = read_one("postgres-unit-1", &text);
-        assert_eq!((line.trace.as_deref(), &line.fields["session"]), (Some(trace), &json!("shop shop@shop")));
+        assert_eq!(
+            (line.trace.as_deref(), &line.fields["session"]),
+            (Some(trace), &json!("shop shop@shop"))
+        );
         assert_eq!(line.message, "duration: 1204.3 ms  execute s7: SELECT 1");
         let other = read_one("postgres-unit-1", &text.replace(&format!("{trace} "), ""));
-        assert_eq!((other.trace, &other.fields["session"]), (None, &json!("shop shop@shop")));
+        assert_eq!(
+            (other.trace, &other.fields["session"]),
+            (None, &json!("shop shop@shop"))
+        );
     }
 
     #[test]
@@ -299,10 +382,16 @@ mod tests {
         let dc = "chengdu-1".parse().unwrap();
         let text = "{broken\n\nthread 'main' panicked at src/main.rs:1:1:\n";
         let lines = read(&Origin::new(&dc, "agent"), text, Timestamp::UNIX_EPOCH);
-        let read: Vec<_> = lines.iter().map(|line| (line.level, line.message.as_str())).collect();
+        let read: Vec<_> = lines
+            .iter()
+            .map(|line| (line.level, line.message.as_str()))
+            .collect();
         assert_eq!(
             read,
-            [(Level::Info, "{broken"), (Level::Error, "thread 'main' panicked at src/main.rs:1:1:")]
+            [
+                (Level::Info, "{broken"),
+                (Level::Error, "thread 'main' panicked at src/main.rs:1:1:")
+            ]
         );
         let long = read_one("agent", &"é".repeat(LINE_BYTES_MAX));
         assert_eq!(long.message.len(), LINE_BYTES_MAX);

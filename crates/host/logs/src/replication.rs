@@ -61,8 +61,18 @@ struct PeerCollector {
 
 impl Receiver for PeerCollector {
     async fn send(&self, batch: &LogBatch) -> Result<i64, reqwest::Error> {
-        let response = self.client.post(&self.url).timeout(TIMEOUT).json(batch).send().await?;
-        Ok(response.error_for_status()?.json::<AckOffset>().await?.offset)
+        let response = self
+            .client
+            .post(&self.url)
+            .timeout(TIMEOUT)
+            .json(batch)
+            .send()
+            .await?;
+        Ok(response
+            .error_for_status()?
+            .json::<AckOffset>()
+            .await?
+            .offset)
     }
 
     fn name(&self) -> &str {
@@ -80,7 +90,12 @@ impl Logs {
 
     /// Sends batches sequentially, starting with an empty one.
     pub(crate) async fn deliver(&self, from: HostId, mut after: i64, receiver: &impl Receiver) {
-        let mut batch = Some(LogBatch { from: from.clone(), after, to: after, lines: Vec::new() });
+        let mut batch = Some(LogBatch {
+            from: from.clone(),
+            after,
+            to: after,
+            lines: Vec::new(),
+        });
         let mut delay = BACKOFF_MIN;
         loop {
             // Subscribe before reading, so that no append is missed.
@@ -121,13 +136,23 @@ impl Logs {
 
     /// Reads the next local lines after the offset.
     fn next_batch(&self, from: HostId, after: i64) -> Result<Option<LogBatch>, Error> {
-        let mut batch = LogBatch { from, after, to: after, lines: Vec::new() };
+        let mut batch = LogBatch {
+            from,
+            after,
+            to: after,
+            lines: Vec::new(),
+        };
         let segments = self.segments()?;
         for (number, segment) in segments.iter().enumerate() {
-            if segments.get(number + 1).is_some_and(|next| !next.begins_after(after)) {
+            if segments
+                .get(number + 1)
+                .is_some_and(|next| !next.begins_after(after))
+            {
                 continue;
             }
-            let Some(reader) = segment.reader()? else { continue };
+            let Some(reader) = segment.reader()? else {
+                continue;
+            };
             while let Some((block, mut lines)) = reader.local_block_after(batch.to)? {
                 batch.to = block;
                 batch.lines.append(&mut lines);
@@ -144,12 +169,19 @@ impl Logs {
         let source = format!("collector {}", batch.from);
         // A retry can arrive while the original is still being written.
         let _guard = self.lock_ingest();
-        let acked = self.position(&source).and_then(|text| text.parse().ok()).unwrap_or(0);
+        let acked = self
+            .position(&source)
+            .and_then(|text| text.parse().ok())
+            .unwrap_or(0);
         if batch.after != acked || batch.to <= acked {
             return Ok(AckOffset { offset: acked });
         }
         let positions = BTreeMap::from([(source, batch.to.to_string())]);
-        self.commit(WriteBatch { lines: batch.lines, local: false, positions })?;
+        self.commit(WriteBatch {
+            lines: batch.lines,
+            local: false,
+            positions,
+        })?;
         Ok(AckOffset { offset: batch.to })
     }
 }
@@ -163,11 +195,15 @@ mod tests {
     #[test]
     fn ingests_exactly_once() {
         let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
-        let [source, replica] = dirs.each_ref().map(|dir| Logs::open(dir.path(), Limits::default()).unwrap());
+        let [source, replica] = dirs
+            .each_ref()
+            .map(|dir| Logs::open(dir.path(), Limits::default()).unwrap());
         let dc: HostId = "chengdu-1".parse().unwrap();
         let next = |after| source.next_batch(dc.clone(), after).unwrap();
         assert_eq!(next(0), None);
-        source.append(vec![line("2026-12-18T10:00:00Z", "one")]).unwrap();
+        source
+            .append(vec![line("2026-12-18T10:00:00Z", "one")])
+            .unwrap();
         source
             .commit(WriteBatch {
                 lines: vec![line("2026-12-18T10:00:00Z", "of others")],
@@ -177,15 +213,27 @@ mod tests {
         let first = next(0).unwrap();
         let acked = replica.ingest(first.clone()).unwrap().offset;
         assert_eq!((acked, first.lines.len()), (first.to, 1));
-        source.append(vec![line("2026-12-18T10:00:01Z", "two")]).unwrap();
+        source
+            .append(vec![line("2026-12-18T10:00:01Z", "two")])
+            .unwrap();
         let second = next(acked).unwrap();
         // Duplicate and out-of-order batches return the current offset.
         assert_eq!(replica.ingest(first.clone()).unwrap().offset, acked);
-        let early = LogBatch { after: second.to, to: second.to + 1, ..second.clone() };
+        let early = LogBatch {
+            after: second.to,
+            to: second.to + 1,
+            ..second.clone()
+        };
         assert_eq!(replica.ingest(early).unwrap().offset, acked);
-        assert_eq!(replica.ingest(second).unwrap().offset, next(acked).unwrap().to);
+        assert_eq!(
+            replica.ingest(second).unwrap().offset,
+            next(acked).unwrap().to
+        );
         assert_eq!(replica.counts().lines, 2);
         // Replicated lines are not forwarded.
-        assert_eq!(replica.next_batch("chengdu-2".parse().unwrap(), 0).unwrap(), None);
+        assert_eq!(
+            replica.next_batch("chengdu-2".parse().unwrap(), 0).unwrap(),
+            None
+        );
     }
 }

@@ -71,7 +71,10 @@ impl Logs {
         let deadline = Instant::now() + time;
         let segments = self.segments()?;
         let from = filter.from.map_or(0, first_id);
-        let to = filter.to.map_or(Cursor::END, |to| Cursor(first_id(to), 0)).min(before);
+        let to = filter
+            .to
+            .map_or(Cursor::END, |to| Cursor(first_id(to), 0))
+            .min(before);
         let mut readers = Vec::with_capacity(segments.len());
         for segment in &segments {
             match newest(segment, from, to) {
@@ -82,7 +85,11 @@ impl Logs {
         // Segments are ordered by ingestion time, but replicated lines can arrive late.
         readers.sort_by_key(|(newest, _)| Reverse(*newest));
         // One extra line shows whether another page exists.
-        let mut top = TopMatches { lines: Vec::new(), limit: limit + 1, unseen: None };
+        let mut top = TopMatches {
+            lines: Vec::new(),
+            limit: limit + 1,
+            unseen: None,
+        };
         for (newest, reader) in readers {
             let floor = top.floor().max(from);
             if newest.0 < floor {
@@ -96,7 +103,9 @@ impl Logs {
             match reader.search(filter, &range, top.limit, deadline) {
                 Ok(result) => {
                     top.take(result.lines.into_iter().map(|line| (newest.1, line)));
-                    top.unseen = top.unseen.max(result.unseen_below.map(|id| Cursor(id, newest.1)));
+                    top.unseen = top
+                        .unseen
+                        .max(result.unseen_below.map(|id| Cursor(id, newest.1)));
                 }
                 Err(error) => skip_corrupt(error)?,
             }
@@ -116,7 +125,11 @@ struct TopMatches {
 impl TopMatches {
     /// The lowest line ID that can still enter the result.
     fn floor(&self) -> i64 {
-        if self.lines.len() < self.limit { 0 } else { self.lines.last().map_or(0, |(_, line)| line.id) }
+        if self.lines.len() < self.limit {
+            0
+        } else {
+            self.lines.last().map_or(0, |(_, line)| line.id)
+        }
     }
 
     fn cursor((segment, line): &(i64, StoredLine)) -> Cursor {
@@ -130,25 +143,40 @@ impl TopMatches {
     }
 
     fn page(mut self) -> Page {
-        self.lines.retain(|line| Some(Self::cursor(line)) >= self.unseen);
+        self.lines
+            .retain(|line| Some(Self::cursor(line)) >= self.unseen);
         let mut next = self.unseen;
         if self.lines.len() == self.limit {
             self.lines.pop();
             next = self.lines.last().map(Self::cursor);
         }
-        let lines = self.lines.into_iter().map(|(_, numbered)| numbered.line).collect();
-        Page { lines, more: next.is_some(), next: next.map(|next| next.to_string()) }
+        let lines = self
+            .lines
+            .into_iter()
+            .map(|(_, numbered)| numbered.line)
+            .collect();
+        Page {
+            lines,
+            more: next.is_some(),
+            next: next.map(|next| next.to_string()),
+        }
     }
 }
 
 /// Exclusive upper bound of the segment's line IDs before the cursor.
 fn end(to: Cursor, segment: i64) -> i64 {
-    if segment < to.1 { to.0.saturating_add(1) } else { to.0 }
+    if segment < to.1 {
+        to.0.saturating_add(1)
+    } else {
+        to.0
+    }
 }
 
 /// Opens a segment and finds its newest line in range; `None` if there is none.
 fn newest(segment: &Segment, from: i64, to: Cursor) -> Result<Option<(Cursor, Reader<'_>)>, Error> {
-    let Some(reader) = segment.reader()? else { return Ok(None) };
+    let Some(reader) = segment.reader()? else {
+        return Ok(None);
+    };
     let newest = reader.newest(&(from..end(to, segment.created_ms)))?;
     Ok(newest.map(|id| (Cursor(id, segment.created_ms), reader)))
 }

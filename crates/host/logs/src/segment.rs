@@ -59,7 +59,10 @@ pub(crate) struct Matches {
 
 impl Segment {
     pub(crate) fn new(dir: &Path, created_ms: i64) -> Self {
-        Self { created_ms, path: dir.join(format!("{created_ms:013}.db")) }
+        Self {
+            created_ms,
+            path: dir.join(format!("{created_ms:013}.db")),
+        }
     }
 
     /// Lists the segments in a directory, oldest first.
@@ -67,7 +70,10 @@ impl Segment {
         let mut segments = Vec::new();
         for entry in std::fs::read_dir(dir)? {
             let path = entry?.path();
-            let stem = path.file_stem().and_then(|stem| stem.to_str()).and_then(|stem| stem.parse().ok());
+            let stem = path
+                .file_stem()
+                .and_then(|stem| stem.to_str())
+                .and_then(|stem| stem.parse().ok());
             if let Some(created_ms) =
                 stem.filter(|_| path.extension().is_some_and(|extension| extension == "db"))
             {
@@ -84,7 +90,11 @@ impl Segment {
     }
 
     pub(crate) fn bytes(&self) -> u64 {
-        self.files().iter().filter_map(|path| path.metadata().ok()).map(|meta| meta.len()).sum()
+        self.files()
+            .iter()
+            .filter_map(|path| path.metadata().ok())
+            .map(|meta| meta.len())
+            .sum()
     }
 
     pub(crate) fn remove(&self) {
@@ -103,11 +113,17 @@ impl Segment {
 
     fn error(&self) -> impl Fn(rusqlite::Error) -> Error + use<> {
         let path = self.path.clone();
-        move |source| Error::Segment { path: path.clone(), source }
+        move |source| Error::Segment {
+            path: path.clone(),
+            source,
+        }
     }
 
     fn corrupt(&self, what: String) -> Error {
-        Error::Corrupt { path: self.path.clone(), what }
+        Error::Corrupt {
+            path: self.path.clone(),
+            what,
+        }
     }
 
     /// Opens the segment for reading; `None` if it has been removed.
@@ -146,18 +162,30 @@ impl Segment {
         };
         let (layout, db) = open().map_err(self.error())?;
         if layout != SCHEMA_VERSION {
-            return Err(self.corrupt(format!("schema version {layout}, expected {SCHEMA_VERSION}")));
+            return Err(self.corrupt(format!(
+                "schema version {layout}, expected {SCHEMA_VERSION}"
+            )));
         }
-        let last = db.query_row("select max(id) from block", (), |row| row.get::<_, Option<i64>>(0));
-        let block = last.map_err(self.error())?.unwrap_or(self.created_ms << BLOCK_BITS);
+        let last = db.query_row("select max(id) from block", (), |row| {
+            row.get::<_, Option<i64>>(0)
+        });
+        let block = last
+            .map_err(self.error())?
+            .unwrap_or(self.created_ms << BLOCK_BITS);
         let positions = positions(&db).map_err(self.error())?;
-        Ok(Writer { segment: self.clone(), db, block, positions })
+        Ok(Writer {
+            segment: self.clone(),
+            db,
+            block,
+            positions,
+        })
     }
 }
 
 fn positions(db: &Connection) -> rusqlite::Result<BTreeMap<String, String>> {
     let mut read = db.prepare("select source, position from position")?;
-    read.query_map((), |row| Ok((row.get(0)?, row.get(1)?)))?.collect()
+    read.query_map((), |row| Ok((row.get(0)?, row.get(1)?)))?
+        .collect()
 }
 
 /// The active segment.
@@ -195,7 +223,11 @@ impl Writer {
     }
 }
 
-fn insert(transaction: &Transaction<'_>, batch: &WriteBatch, mut block: i64) -> rusqlite::Result<i64> {
+fn insert(
+    transaction: &Transaction<'_>,
+    batch: &WriteBatch,
+    mut block: i64,
+) -> rusqlite::Result<i64> {
     let mut exists = transaction.prepare("select exists (select 1 from line where id = ?1)")?;
     let mut gap = transaction.prepare(
         "select id + 1 from line as l where id >= ?1 and not exists (select 1 from line where id = l.id + 1)
@@ -215,7 +247,8 @@ fn insert(transaction: &Transaction<'_>, batch: &WriteBatch, mut block: i64) -> 
     for (id, line) in &lines {
         add_words.execute((id, tokenizer::indexed(line)))?;
     }
-    let mut add_block = transaction.prepare("insert into block (id, own, lines) values (?1, ?2, ?3)")?;
+    let mut add_block =
+        transaction.prepare("insert into block (id, own, lines) values (?1, ?2, ?3)")?;
     let mut add_line = transaction.prepare("insert into line (id, block) values (?1, ?2)")?;
     for (ids, bytes) in block::pack(&lines) {
         block += 1;
@@ -232,9 +265,11 @@ fn put_positions(
     transaction: &Transaction<'_>,
     positions: &BTreeMap<String, String>,
 ) -> rusqlite::Result<()> {
-    let mut put =
-        transaction.prepare("insert or replace into position (source, position) values (?1, ?2)")?;
-    positions.iter().try_for_each(|position| put.execute(position).map(drop))
+    let mut put = transaction
+        .prepare("insert or replace into position (source, position) values (?1, ?2)")?;
+    positions
+        .iter()
+        .try_for_each(|position| put.execute(position).map(drop))
 }
 
 /// The lowest line ID for a timestamp.
@@ -253,7 +288,9 @@ impl Reader<'_> {
     /// The highest line ID in the range.
     pub(crate) fn newest(&self, range: &Range<i64>) -> Result<Option<i64>, Error> {
         let sql = "select max(id) from line where id >= ?1 and id < ?2";
-        self.db.query_row(sql, (range.start, range.end), |row| row.get(0)).map_err(self.segment.error())
+        self.db
+            .query_row(sql, (range.start, range.end), |row| row.get(0))
+            .map_err(self.segment.error())
     }
 
     /// Returns up to `limit` matching lines in the range, newest first.
@@ -272,9 +309,14 @@ impl Reader<'_> {
             "select id from line where id >= ?1 and id < ?2 and ?3 is null order by id desc"
         };
         let mut candidates = self.db.prepare(sql).map_err(&error)?;
-        let mut candidates = candidates.query((range.start, range.end, index)).map_err(&error)?;
+        let mut candidates = candidates
+            .query((range.start, range.end, index))
+            .map_err(&error)?;
         let mut blocks = BlockCache::new(self)?;
-        let mut result = Matches { lines: Vec::new(), unseen_below: None };
+        let mut result = Matches {
+            lines: Vec::new(),
+            unseen_below: None,
+        };
         while result.lines.len() < limit
             && let Some(row) = candidates.next().map_err(&error)?
         {
@@ -294,16 +336,25 @@ impl Reader<'_> {
     /// Counts local lines after the given block.
     pub(crate) fn local_lines_after(&self, after: i64) -> Result<u32, Error> {
         let sql = "select count(*) from line join block on block.id = line.block where own and block > ?1";
-        self.db.query_row(sql, [after], |row| row.get(0)).map_err(self.segment.error())
+        self.db
+            .query_row(sql, [after], |row| row.get(0))
+            .map_err(self.segment.error())
     }
 
     /// Returns the next local block after the given one.
     pub(crate) fn local_block_after(&self, after: i64) -> Result<Option<(i64, Vec<Line>)>, Error> {
         let sql = "select id, lines from block where id > ?1 and own order by id limit 1";
-        let read = self.db.query_row(sql, [after], |row| Ok((row.get(0)?, row.get::<_, Vec<u8>>(1)?)));
-        let Some((id, bytes)) = read.optional().map_err(self.segment.error())? else { return Ok(None) };
+        let read = self.db.query_row(sql, [after], |row| {
+            Ok((row.get(0)?, row.get::<_, Vec<u8>>(1)?))
+        });
+        let Some((id, bytes)) = read.optional().map_err(self.segment.error())? else {
+            return Ok(None);
+        };
         let lines = Block::unpack(&bytes).and_then(|block| block.lines());
-        Ok(Some((id, lines.map_err(|what| self.segment.corrupt(what))?)))
+        Ok(Some((
+            id,
+            lines.map_err(|what| self.segment.corrupt(what))?,
+        )))
     }
 }
 
@@ -328,16 +379,24 @@ impl<'r> BlockCache<'r> {
 
     fn line(&mut self, id: i64) -> Result<Line, Error> {
         let error = self.segment.error();
-        let number: i64 = self.block_of.query_row([id], |row| row.get(0)).map_err(&error)?;
+        let number: i64 = self
+            .block_of
+            .query_row([id], |row| row.get(0))
+            .map_err(&error)?;
         if !self.blocks.contains_key(&number) {
             if self.blocks.len() == CACHED_BLOCKS {
                 // Searches run backwards in time, so evict the newest block.
                 self.blocks.pop_last();
             }
-            let bytes: Vec<u8> = self.read.query_row([number], |row| row.get(0)).map_err(&error)?;
+            let bytes: Vec<u8> = self
+                .read
+                .query_row([number], |row| row.get(0))
+                .map_err(&error)?;
             let block = Block::unpack(&bytes).map_err(|what| self.segment.corrupt(what))?;
             self.blocks.insert(number, block);
         }
-        self.blocks[&number].line(id).map_err(|what| self.segment.corrupt(what))
+        self.blocks[&number]
+            .line(id)
+            .map_err(|what| self.segment.corrupt(what))
     }
 }

@@ -35,7 +35,12 @@ pub struct Span {
 impl Span {
     /// Extracts the span from a line, if it has one. The line's timestamp is the span's end.
     pub fn from_line(line: &Line) -> Option<Self> {
-        let text = |name: &str| line.fields.get(name).and_then(Value::as_str).map(str::to_owned);
+        let text = |name: &str| {
+            line.fields
+                .get(name)
+                .and_then(Value::as_str)
+                .map(str::to_owned)
+        };
         let duration_us = line.fields.get("duration_us")?.as_u64()?;
         let duration = SignedDuration::from_micros(i64::try_from(duration_us).ok()?);
         let status = line.fields.get("status").and_then(Value::as_u64);
@@ -62,8 +67,14 @@ mod tests {
     #[test]
     fn extracts_span_from_line() {
         let span = Span::from_line(&span()).unwrap();
-        assert_eq!((span.start.to_string().as_str(), span.duration_us), ("2026-12-18T09:59:59.9985Z", 1_500));
-        assert_eq!((span.id.as_str(), span.parent.as_deref()), ("00f067aa0ba902b7", None));
+        assert_eq!(
+            (span.start.to_string().as_str(), span.duration_us),
+            ("2026-12-18T09:59:59.9985Z", 1_500)
+        );
+        assert_eq!(
+            (span.id.as_str(), span.parent.as_deref()),
+            ("00f067aa0ba902b7", None)
+        );
         assert_eq!(Span::from_line(&line("2026-12-18T10:00:00Z", "one")), None);
     }
 }

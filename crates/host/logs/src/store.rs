@@ -31,7 +31,10 @@ pub struct Limits {
 impl Default for Limits {
     /// 4 GiB hold about 15 million lines.
     fn default() -> Self {
-        Self { bytes: 4 << 30, age: Duration::from_secs(14 * 24 * 60 * 60) }
+        Self {
+            bytes: 4 << 30,
+            age: Duration::from_secs(14 * 24 * 60 * 60),
+        }
     }
 }
 
@@ -66,7 +69,10 @@ struct Inner {
 impl Logs {
     /// Opens or creates the store in a dedicated directory.
     pub fn open(dir: &Path, limits: Limits) -> Result<Self, Error> {
-        let io_error = |source| Error::File { path: dir.to_owned(), source };
+        let io_error = |source| Error::File {
+            path: dir.to_owned(),
+            source,
+        };
         std::fs::create_dir_all(dir).map_err(io_error)?;
         let mut segments = Segment::all(dir).map_err(io_error)?;
         let writer = loop {
@@ -111,7 +117,9 @@ impl Logs {
     pub fn counts(&self) -> Counts {
         Counts {
             lines: self.0.lines.load(Ordering::Relaxed),
-            bytes: self.segments().map_or(0, |segments| segments.iter().map(Segment::bytes).sum()),
+            bytes: self
+                .segments()
+                .map_or(0, |segments| segments.iter().map(Segment::bytes).sum()),
             unsent: self.0.unsent.load(Ordering::Relaxed),
         }
     }
@@ -126,12 +134,19 @@ impl Logs {
 
     pub(crate) fn segments(&self) -> Result<Vec<Segment>, Error> {
         let dir = &self.0.dir;
-        Segment::all(dir).map_err(|source| Error::File { path: dir.clone(), source })
+        Segment::all(dir).map_err(|source| Error::File {
+            path: dir.clone(),
+            source,
+        })
     }
 
     /// Stores and indexes local lines. Blocks on disk IO.
     pub fn append(&self, lines: Vec<Line>) -> Result<(), Error> {
-        self.commit(WriteBatch { lines, local: true, ..WriteBatch::default() })
+        self.commit(WriteBatch {
+            lines,
+            local: true,
+            ..WriteBatch::default()
+        })
     }
 
     pub(crate) fn commit(&self, mut batch: WriteBatch) -> Result<(), Error> {
@@ -148,7 +163,10 @@ impl Logs {
             return Err(error);
         }
         drop(writer);
-        self.0.lines.fetch_add(u64::try_from(batch.lines.len()).unwrap_or_default(), Ordering::Relaxed);
+        self.0.lines.fetch_add(
+            u64::try_from(batch.lines.len()).unwrap_or_default(),
+            Ordering::Relaxed,
+        );
         if !batch.lines.is_empty() {
             // There may be no subscribers.
             let _ = self.0.tail.send(batch.lines.into());
@@ -180,9 +198,9 @@ impl Logs {
 
     fn evict(&self, segment: &Segment) {
         for (receiver, offset) in self.receivers().iter() {
-            let unsent = segment
-                .reader()
-                .and_then(|reader| reader.map_or(Ok(0), |reader| reader.local_lines_after(*offset)));
+            let unsent = segment.reader().and_then(|reader| {
+                reader.map_or(Ok(0), |reader| reader.local_lines_after(*offset))
+            });
             if let Ok(lines @ 1..) = unsent {
                 tracing::warn!(receiver, lines, "retention deleted undelivered log lines");
                 self.0.unsent.fetch_add(lines.into(), Ordering::Relaxed);
@@ -224,12 +242,16 @@ mod tests {
     const LONG: Duration = Duration::from_secs(60);
 
     fn messages(page: &Page) -> Vec<&str> {
-        page.lines.iter().map(|line| line.message.as_str()).collect()
+        page.lines
+            .iter()
+            .map(|line| line.message.as_str())
+            .collect()
     }
 
     fn search(logs: &Logs, query: &str, before: Option<&str>, limit: usize) -> Page {
         let before = before.map_or(Cursor::END, |before| before.parse().unwrap());
-        logs.search(&Filter::parse(query).unwrap(), before, limit, LONG).unwrap()
+        logs.search(&Filter::parse(query).unwrap(), before, limit, LONG)
+            .unwrap()
     }
 
     #[test]
@@ -240,31 +262,49 @@ mod tests {
         // Three lines share a timestamp, and one arrives late.
         let lines = ["a one", "a two", "b three"].map(|text| line("2026-12-18T10:00:01Z", text));
         logs.append(lines.to_vec()).unwrap();
-        logs.append(vec![line("2026-12-18T10:00:00Z", "a late"), line("2026-12-18T10:00:02Z", "a new")])
-            .unwrap();
+        logs.append(vec![
+            line("2026-12-18T10:00:00Z", "a late"),
+            line("2026-12-18T10:00:02Z", "a new"),
+        ])
+        .unwrap();
         assert_eq!(tail.try_recv().unwrap().as_ref(), lines);
         drop(logs);
         let logs = Logs::open(dir.path(), Limits::default()).unwrap();
-        assert_eq!(messages(&search(&logs, "", None, 9)), ["a new", "b three", "a two", "a one", "a late"]);
+        assert_eq!(
+            messages(&search(&logs, "", None, 9)),
+            ["a new", "b three", "a two", "a one", "a late"]
+        );
         let page = search(&logs, "a", None, 2);
         assert_eq!((messages(&page), page.more), (vec!["a new", "a two"], true));
         let page = search(&logs, "a", page.next.as_deref(), 2);
-        assert_eq!((messages(&page), page.more, &page.next), (vec!["a one", "a late"], false, &None));
+        assert_eq!(
+            (messages(&page), page.more, &page.next),
+            (vec!["a one", "a late"], false, &None)
+        );
     }
 
     #[test]
     fn enforces_size_limit() {
         let dir = tempfile::tempdir().unwrap();
-        let limits = Limits { bytes: 2 << 20, age: LONG };
+        let limits = Limits {
+            bytes: 2 << 20,
+            age: LONG,
+        };
         let logs = Logs::open(dir.path(), limits).unwrap();
         let lines = |round: i32| {
             let text = |i: i32| format!("round{round} {}", i64::from(round * 7919 + i).pow(2));
-            (0..1_000).map(|i| line("2026-12-18T10:00:00Z", &text(i))).collect::<Vec<_>>()
+            (0..1_000)
+                .map(|i| line("2026-12-18T10:00:00Z", &text(i)))
+                .collect::<Vec<_>>()
         };
         logs.record_ack("a slow one", 0);
         for round in 0..20 {
             logs.append(lines(round)).unwrap();
-            assert!(logs.counts().bytes < limits.bytes * 3 / 2, "{} in round {round}", logs.counts().bytes);
+            assert!(
+                logs.counts().bytes < limits.bytes * 3 / 2,
+                "{} in round {round}",
+                logs.counts().bytes
+            );
         }
         assert!(logs.counts().unsent > 1_000, "{:?}", logs.counts());
         assert_eq!(search(&logs, "round0", None, 1).lines, []);
@@ -277,8 +317,12 @@ mod tests {
         let logs = Logs::open(dir.path(), Limits::default()).unwrap();
         let read = |logs: &Logs, to: &str| {
             let positions = [("file".to_owned(), to.to_owned())].into();
-            logs.commit(WriteBatch { lines: vec![line("2026-12-18T10:00:00Z", to)], local: true, positions })
-                .unwrap();
+            logs.commit(WriteBatch {
+                lines: vec![line("2026-12-18T10:00:00Z", to)],
+                local: true,
+                positions,
+            })
+            .unwrap();
         };
         read(&logs, "first");
         let next = rotate(&logs.writer(), dir.path()).unwrap();
@@ -287,15 +331,27 @@ mod tests {
         assert_eq!(messages(&search(&logs, "", None, 9)), ["second", "first"]);
         drop(logs);
         let newest = Segment::all(dir.path()).unwrap().pop().unwrap();
-        std::fs::write(dir.path().join(format!("{:013}.db", newest.created_ms)), "x".repeat(9000)).unwrap();
+        std::fs::write(
+            dir.path().join(format!("{:013}.db", newest.created_ms)),
+            "x".repeat(9000),
+        )
+        .unwrap();
         let logs = Logs::open(dir.path(), Limits::default()).unwrap();
         assert_eq!(logs.position("file").as_deref(), Some("first"));
         assert_eq!(messages(&search(&logs, "", None, 9)), ["first"]);
     }
 
     fn some_line() -> impl Strategy<Value = Line> {
-        let word = prop::sample::select(vec!["pay", "refused", "unit-1", "unit-2", "失败", "503", "a.b"]);
-        let segments = (0..4_i64, prop::collection::vec(word.clone(), 0..4), word, 0..3_usize, any::<bool>());
+        let word = prop::sample::select(vec![
+            "pay", "refused", "unit-1", "unit-2", "失败", "503", "a.b",
+        ]);
+        let segments = (
+            0..4_i64,
+            prop::collection::vec(word.clone(), 0..4),
+            word,
+            0..3_usize,
+            any::<bool>(),
+        );
         segments.prop_map(|(second, words, value, level, with_unit)| {
             let mut line = line("2026-12-18T10:00:00Z", &words.join(" "));
             line.time += jiff::SignedDuration::from_secs(second);

@@ -20,7 +20,8 @@ pub(crate) fn line(time: &str, message: &str) -> Line {
 pub(crate) fn span() -> Line {
     let mut line = line("2026-12-18T10:00:00Z", "commit");
     line.trace = Some("4bf92f3577b34da6a3ce929d0e0e4736".to_owned());
-    line.fields.insert("span_id".to_owned(), "00f067aa0ba902b7".into());
+    line.fields
+        .insert("span_id".to_owned(), "00f067aa0ba902b7".into());
     line.fields.insert("duration_us".to_owned(), 1_500.into());
     line
 }

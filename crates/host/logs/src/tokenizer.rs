@@ -96,14 +96,20 @@ impl Label {
     /// The index token for this label and value.
     pub(crate) fn token(self, value: &str) -> String {
         let plain = |char: char| if char.is_alphanumeric() { char } else { '_' };
-        let value: String = value.chars().map(plain).flat_map(char::to_lowercase).collect();
+        let value: String = value
+            .chars()
+            .map(plain)
+            .flat_map(char::to_lowercase)
+            .collect();
         format!("{}={value}", self.name())
     }
 }
 
 /// The text passed to the full-text index.
 pub(crate) fn indexed(line: &Line) -> String {
-    let labels = Label::ALL.into_iter().filter_map(|label| Some(label.token(label.value(line)?)));
+    let labels = Label::ALL
+        .into_iter()
+        .filter_map(|label| Some(label.token(label.value(line)?)));
     let words: Vec<String> = tokenize_line(line).into_iter().chain(labels).collect();
     words.join(" ")
 }
@@ -114,7 +120,11 @@ pub(crate) fn contains_phrase(words: &[String], phrase: &[String]) -> bool {
 
 /// Case-folds a value for comparison.
 pub(crate) fn folded(text: &str) -> Cow<'_, str> {
-    if text.chars().any(char::is_uppercase) { text.to_lowercase().into() } else { text.into() }
+    if text.chars().any(char::is_uppercase) {
+        text.to_lowercase().into()
+    } else {
+        text.into()
+    }
 }
 
 #[cfg(test)]
@@ -124,7 +134,10 @@ mod tests {
     #[test]
     fn splits_words() {
         let cases: [(&str, &[&str]); 7] = [
-            ("Payment refused: unit-1", &["payment", "refused", "unit", "1"]),
+            (
+                "Payment refused: unit-1",
+                &["payment", "refused", "unit", "1"],
+            ),
             ("127.0.11.1:5401", &["127", "0", "11", "1", "5401"]),
             ("took_us=15", &["took", "us", "15"]),
             ("转账失败 id7", &["转", "账", "失", "败", "id7"]),

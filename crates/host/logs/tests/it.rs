@@ -48,7 +48,12 @@ impl Node {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("log")).unwrap();
         let logs = Logs::open(&dir.path().join("store"), Limits::default()).unwrap();
-        Self { dir, dc: dc.parse().unwrap(), logs, tasks: JoinSet::new() }
+        Self {
+            dir,
+            dc: dc.parse().unwrap(),
+            logs,
+            tasks: JoinSet::new(),
+        }
     }
 
     fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
@@ -56,7 +61,11 @@ impl Node {
     }
 
     fn follow(&mut self) {
-        let (logs, dc, dir) = (self.logs.clone(), self.dc.clone(), self.dir.path().join("log"));
+        let (logs, dc, dir) = (
+            self.logs.clone(),
+            self.dc.clone(),
+            self.dir.path().join("log"),
+        );
         self.spawn(async move { logs.follow(dc, dir).await });
     }
 
@@ -74,12 +83,21 @@ impl Node {
 
     fn write(&self, file: &str, text: &str) {
         let path = self.dir.path().join("log").join(file);
-        OpenOptions::new().create(true).append(true).open(path).unwrap().write_all(text.as_bytes()).unwrap();
+        OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(path)
+            .unwrap()
+            .write_all(text.as_bytes())
+            .unwrap();
     }
 
     fn messages(&self, query: &str) -> Vec<String> {
         let filter = Filter::parse(query).unwrap();
-        let page = self.logs.search(&filter, Cursor::END, 1_000, DEADLINE).unwrap();
+        let page = self
+            .logs
+            .search(&filter, Cursor::END, 1_000, DEADLINE)
+            .unwrap();
         page.lines.into_iter().map(|line| line.message).collect()
     }
 
@@ -106,14 +124,22 @@ async fn bind() -> (TcpListener, String) {
 /// Rotates by copy and truncate, as the agent does.
 fn rotate(path: &Path) {
     fs::copy(path, path.with_extension("log.1")).unwrap();
-    File::options().write(true).open(path).unwrap().set_len(0).unwrap();
+    File::options()
+        .write(true)
+        .open(path)
+        .unwrap()
+        .set_len(0)
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tails_across_rotation_and_restart() {
     let mut node = Node::new("chengdu-1");
     node.write("agent.log", &entry(1, "one"));
-    node.write("postgres-unit-1.log", "2026-12-18 10:00:00.5 UTC [7] 00000 LOG:  ready\n");
+    node.write(
+        "postgres-unit-1.log",
+        "2026-12-18 10:00:00.5 UTC [7] 00000 LOG:  ready\n",
+    );
     node.follow();
     node.wait_for_messages("", &["one", "ready"]).await;
     node.wait_for_messages("unit=unit-1", &["ready"]).await;
@@ -127,7 +153,8 @@ async fn tails_across_rotation_and_restart() {
     rotate(&path);
     node.write("agent.log", &entry(4, "four"));
     node.follow();
-    node.wait_for_messages("", &["four", "three", "two", "one", "ready"]).await;
+    node.wait_for_messages("", &["four", "three", "two", "one", "ready"])
+        .await;
     rotate(&path);
     node.write("agent.log", &entry(5, &"5 ".repeat(500)));
     node.write("agent.log", &entry(6, "six"));
@@ -142,8 +169,11 @@ async fn searches_and_tails_over_http() {
     node.serve(listener);
     node.follow();
     let client = plain_http_client().build().unwrap();
-    let mut tail =
-        client.get(format!("{url}/v1/logs/tail?query=paid&level=info&unit=")).send().await.unwrap();
+    let mut tail = client
+        .get(format!("{url}/v1/logs/tail?query=paid&level=info&unit="))
+        .send()
+        .await
+        .unwrap();
     node.write("shop-0.log", &entry(1, "nothing"));
     node.write("shop-0.log", &entry(2, "paid 转账"));
     let mut events = String::new();
@@ -152,17 +182,36 @@ async fn searches_and_tails_over_http() {
     }
     let (_, event) = events.split_once("data: ").unwrap();
     let line: Line = serde_json::from_str(event.lines().next().unwrap()).unwrap();
-    assert_eq!((line.message.as_str(), line.process.as_str()), ("paid 转账", "shop"));
+    assert_eq!(
+        (line.message.as_str(), line.process.as_str()),
+        ("paid 转账", "shop")
+    );
     let get = async |query: &str| {
-        let response = client.get(format!("{url}/v1/logs?{query}")).send().await.unwrap();
+        let response = client
+            .get(format!("{url}/v1/logs?{query}"))
+            .send()
+            .await
+            .unwrap();
         (response.status(), response.json::<Value>().await.unwrap())
     };
     let (status, page) = get("limit=1&dc=chengdu-1&to=2026-12-18T10:00:03Z").await;
     let page: Page = serde_json::from_value(page).unwrap();
-    assert_eq!((status, &page.lines[..], page.more), (StatusCode::OK, &[line][..], true));
+    assert_eq!(
+        (status, &page.lines[..], page.more),
+        (StatusCode::OK, &[line][..], true)
+    );
     let (_, page) = get(&format!("limit=1&before={}", page.next.unwrap())).await;
-    assert_eq!((&page["lines"][0]["message"], &page["more"]), (&"nothing".into(), &false.into()));
-    for invalid in ["limit=0", "level=loud", "from=yesterday", "before=x", "limit=x"] {
+    assert_eq!(
+        (&page["lines"][0]["message"], &page["more"]),
+        (&"nothing".into(), &false.into())
+    );
+    for invalid in [
+        "limit=0",
+        "level=loud",
+        "from=yesterday",
+        "before=x",
+        "limit=x",
+    ] {
         let (status, problem) = get(invalid).await;
         assert_eq!(
             (status, &problem["code"]),
@@ -170,7 +219,10 @@ async fn searches_and_tails_over_http() {
             "{invalid}"
         );
         assert!(
-            problem["detail"].as_str().unwrap().contains(invalid.split('=').next().unwrap()),
+            problem["detail"]
+                .as_str()
+                .unwrap()
+                .contains(invalid.split('=').next().unwrap()),
             "{problem}"
         );
     }
@@ -185,14 +237,20 @@ async fn replicates_exactly_once_across_restarts() {
     let address: SocketAddr = listener.local_addr().unwrap();
     let send = |sender_node: &mut Node| {
         sender_node.follow();
-        let (logs, dc, url) = (sender_node.logs.clone(), sender_node.dc.clone(), url.clone());
+        let (logs, dc, url) = (
+            sender_node.logs.clone(),
+            sender_node.dc.clone(),
+            url.clone(),
+        );
         let client = plain_http_client().build().unwrap();
         sender_node.spawn(async move { logs.send_to((&dc).into(), &url, client).await });
     };
     send(&mut sender_node);
     receiver_node.serve(listener);
     sender_node.write("agent.log", &entry(1, "one"));
-    receiver_node.wait_for_messages("dc=chengdu-1", &["one"]).await;
+    receiver_node
+        .wait_for_messages("dc=chengdu-1", &["one"])
+        .await;
     // Lines written during the receiver's outage are sent later.
     receiver_node.restart().await;
     sender_node.write("agent.log", &entry(2, "two"));
@@ -201,7 +259,9 @@ async fn replicates_exactly_once_across_restarts() {
     sender_node.write("agent.log", &entry(3, "three"));
     send(&mut sender_node);
     receiver_node.serve(TcpListener::bind(address).await.unwrap());
-    receiver_node.wait_for_messages("", &["three", "two", "one"]).await;
+    receiver_node
+        .wait_for_messages("", &["three", "two", "one"])
+        .await;
 }
 
 /// Parses a Loki push request strictly: string labels, and string pairs of nanoseconds and line.
@@ -211,7 +271,9 @@ fn parse_push(body: &Value) -> Option<Vec<(u64, String)>> {
         let labels = stream["stream"].as_object()?;
         (!labels.is_empty() && labels.values().all(Value::is_string)).then_some(())?;
         for value in stream["values"].as_array()? {
-            let [time, line] = &value.as_array()?[..] else { return None };
+            let [time, line] = &value.as_array()?[..] else {
+                return None;
+            };
             lines.push((time.as_str()?.parse().ok()?, line.as_str()?.to_owned()));
         }
     }
@@ -243,8 +305,14 @@ async fn retries_loki_export() {
     let (logs, dc) = (node.logs.clone(), node.dc.clone());
     let client = plain_http_client().build().unwrap();
     node.spawn(async move { logs.send_to_loki((&dc).into(), &url, client).await });
-    let one = (1_797_588_001_000_000_000, "{\"message\":\"one\"}".to_owned());
-    wait_for("the line in Loki", async || (received.lock().unwrap().1 == [one.clone()]).then_some(())).await;
+    let one = (
+        1_797_588_001_000_000_000,
+        "{\"message\":\"one\"}".to_owned(),
+    );
+    wait_for("the line in Loki", async || {
+        (received.lock().unwrap().1 == [one.clone()]).then_some(())
+    })
+    .await;
     assert!(received.lock().unwrap().0 > 1);
 }
 
@@ -262,16 +330,32 @@ async fn exports_otlp_spans() {
     node.write("shop-0.log", &entry(1, "no span"));
     let span = r#"{"timestamp":"2026-12-18T10:00:02Z","level":"INFO","message":"commit","duration_us":1500,
         "trace":"4bf92f3577b34da6a3ce929d0e0e4736","span_id":"00f067aa0ba902b7","parent_id":"b7ad6b7169203331"}"#;
-    node.write("shop-0.log", &format!("{}\n", span.replace(['\n', ' '], "")));
+    node.write(
+        "shop-0.log",
+        &format!("{}\n", span.replace(['\n', ' '], "")),
+    );
     node.follow();
     let (logs, dc) = (node.logs.clone(), node.dc.clone());
     let client = plain_http_client().build().unwrap();
     node.spawn(async move { logs.send_to_otlp((&dc).into(), &url, client).await });
-    let request = tokio::time::timeout(DEADLINE, sent.recv()).await.unwrap().unwrap();
-    let [resource] = &request.resource_spans[..] else { panic!("{request:?}") };
-    let [span] = &resource.scope_spans[0].spans[..] else { panic!("{request:?}") };
+    let request = tokio::time::timeout(DEADLINE, sent.recv())
+        .await
+        .unwrap()
+        .unwrap();
+    let [resource] = &request.resource_spans[..] else {
+        panic!("{request:?}")
+    };
+    let [span] = &resource.scope_spans[0].spans[..] else {
+        panic!("{request:?}")
+    };
     assert_eq!(span.name, "commit");
-    assert_eq!(span.trace_id, 0x4bf9_2f35_77b3_4da6_a3ce_929d_0e0e_4736_u128.to_be_bytes());
+    assert_eq!(
+        span.trace_id,
+        0x4bf9_2f35_77b3_4da6_a3ce_929d_0e0e_4736_u128.to_be_bytes()
+    );
     assert_eq!(span.parent_span_id, 0xb7ad_6b71_6920_3331_u64.to_be_bytes());
-    assert_eq!(span.end_time_unix_nano - span.start_time_unix_nano, 1_500_000);
+    assert_eq!(
+        span.end_time_unix_nano - span.start_time_unix_nano,
+        1_500_000
+    );
 }

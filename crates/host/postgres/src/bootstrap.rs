@@ -51,8 +51,13 @@ impl Replica {
         let staging = self.create_staging_dir().await?;
         self.files.write(&self.settings, &self.state())?;
         let password = self.files.dir().join("init.password");
-        let secret = self.settings.secret.password(&self.settings.unit, ROLE_AGENT);
-        self.settings.installation.write_private(&password, &format!("{secret}\n"))?;
+        let secret = self
+            .settings
+            .secret
+            .password(&self.settings.unit, ROLE_AGENT);
+        self.settings
+            .installation
+            .write_private(&password, &format!("{secret}\n"))?;
         let args = [
             "--pgdata",
             &staging.display().to_string(),
@@ -67,21 +72,48 @@ impl Replica {
             "--encoding=UTF8",
             "--no-instructions",
         ];
-        self.run_tool("initdb", &args, String::new(), INIT_TIMEOUT).await?;
+        self.run_tool("initdb", &args, String::new(), INIT_TIMEOUT)
+            .await?;
         files::remove_file(&password).map_err(file_error("remove", &password))?;
         // Single-user mode would assign the OIDs of system objects, whose changes logical replication silently omits.
-        let args = ["--next-oid=16384", "--pgdata", &staging.display().to_string()];
-        self.run_tool("pg_resetwal", &args, String::new(), INIT_TIMEOUT).await?;
+        let args = [
+            "--next-oid=16384",
+            "--pgdata",
+            &staging.display().to_string(),
+        ];
+        self.run_tool("pg_resetwal", &args, String::new(), INIT_TIMEOUT)
+            .await?;
         // Single-user mode accepts no connections before the roles exist.
-        self.single_user(&staging, "postgres", self.roles_sql()).await?;
-        self.single_user(&staging, self.settings.application.as_str(), self.schema_sql()).await?;
+        self.single_user(&staging, "postgres", self.roles_sql())
+            .await?;
+        self.single_user(
+            &staging,
+            self.settings.application.as_str(),
+            self.schema_sql(),
+        )
+        .await?;
         self.install_staging_dir(staging).await
     }
 
-    async fn single_user(&self, data: &Path, database: &str, sql: String) -> Result<(), PostgresError> {
+    async fn single_user(
+        &self,
+        data: &Path,
+        database: &str,
+        sql: String,
+    ) -> Result<(), PostgresError> {
         let data = data.display().to_string();
-        let args = ["--single", "-j", "-D", &data, "-c", "exit_on_error=on", database];
-        self.run_tool("postgres", &args, sql, INIT_TIMEOUT).await.map(drop)
+        let args = [
+            "--single",
+            "-j",
+            "-D",
+            &data,
+            "-c",
+            "exit_on_error=on",
+            database,
+        ];
+        self.run_tool("postgres", &args, sql, INIT_TIMEOUT)
+            .await
+            .map(drop)
     }
 
     /// Replaces the data with a base backup of `from`, after archiving any diverged WAL.
@@ -95,7 +127,8 @@ impl Replica {
         }
         let staging = self.create_staging_dir().await?;
         let slot = slot_name(&self.settings.member);
-        self.base_backup(from, &staging, &["--slot", &slot], CLONE_TIMEOUT).await?;
+        self.base_backup(from, &staging, &["--slot", &slot], CLONE_TIMEOUT)
+            .await?;
         self.stop_gracefully(STOP_TIMEOUT).await?;
         self.install_staging_dir(staging).await
     }
@@ -110,11 +143,29 @@ impl Replica {
     ) -> Result<(), PostgresError> {
         self.install_certificate()?;
         self.files.write_tool_password(&self.settings, from)?;
-        let connection = conninfo(&self.files, from, &self.files.tool_password(), CLONING, None);
+        let connection = conninfo(
+            &self.files,
+            from,
+            &self.files.tool_password(),
+            CLONING,
+            None,
+        );
         let to = to.display().to_string();
-        let common_args = ["--no-password", "--wal-method=stream", "--checkpoint=fast", "--no-manifest"];
-        let args = [&["--pgdata", &to, "--dbname", &connection], &common_args[..], extra_args].concat();
-        self.run_tool("pg_basebackup", &args, String::new(), limit).await.map(drop)
+        let common_args = [
+            "--no-password",
+            "--wal-method=stream",
+            "--checkpoint=fast",
+            "--no-manifest",
+        ];
+        let args = [
+            &["--pgdata", &to, "--dbname", &connection],
+            &common_args[..],
+            extra_args,
+        ]
+        .concat();
+        self.run_tool("pg_basebackup", &args, String::new(), limit)
+            .await
+            .map(drop)
     }
 
     /// Archives diverged WAL and rewinds to the history of `from`. After a failure the data stays marked as
@@ -123,12 +174,22 @@ impl Replica {
         self.archive_diverged(from).await?;
         let source = self.connect_upstream(from).await?;
         // Until its first checkpoint, a promoted server's control file names the old timeline.
-        source.rows_within(CHECKPOINT_TIMEOUT, "checkpoint the upstream", "CHECKPOINT").await?;
+        source
+            .rows_within(CHECKPOINT_TIMEOUT, "checkpoint the upstream", "CHECKPOINT")
+            .await?;
         self.install_certificate()?;
         self.files.write_tool_password(&self.settings, from)?;
-        let connection =
-            conninfo(&self.files, from, &self.files.tool_password(), REWINDING, Some("postgres"));
-        let (data, config) = (self.pgdata().display().to_string(), self.files.main().display().to_string());
+        let connection = conninfo(
+            &self.files,
+            from,
+            &self.files.tool_password(),
+            REWINDING,
+            Some("postgres"),
+        );
+        let (data, config) = (
+            self.pgdata().display().to_string(),
+            self.files.main().display().to_string(),
+        );
         let args = [
             "--target-pgdata",
             &data,
@@ -141,7 +202,8 @@ impl Replica {
         lock(&self.monitor).detector.rewind();
         self.update_state(State::invalidate_data).await?;
         self.ensure_slot(&source).await?;
-        self.run_tool("pg_rewind", &args, String::new(), REWIND_TIMEOUT).await?;
+        self.run_tool("pg_rewind", &args, String::new(), REWIND_TIMEOUT)
+            .await?;
         self.catch_up(from).await?;
         self.update_state(|state| state.broken = false).await
     }
@@ -179,8 +241,13 @@ impl Replica {
                 return Err(PostgresError::Timeout("become consistent after a rewind"));
             }
             // Fails early if the upstream is down or has removed the WAL.
-            if !self.ensure_slot(&self.connect_upstream(from).await?).await? {
-                return Err(PostgresError::State("the upstream has removed the required WAL".to_owned()));
+            if !self
+                .ensure_slot(&self.connect_upstream(from).await?)
+                .await?
+            {
+                return Err(PostgresError::State(
+                    "the upstream has removed the required WAL".to_owned(),
+                ));
             }
             sleep(CATCH_UP_POLL).await;
         }
@@ -200,7 +267,9 @@ impl Replica {
         };
         self.stop_gracefully(STOP_TIMEOUT).await?;
         if !self.control_data().await?.is_clean() {
-            return Err(PostgresError::State("PostgreSQL did not shut down cleanly".to_owned()));
+            return Err(PostgresError::State(
+                "PostgreSQL did not shut down cleanly".to_owned(),
+            ));
         }
         match losses {
             Some(losses) => self.archive(losses).await,
@@ -213,13 +282,21 @@ impl Replica {
         let deadline = Instant::now() + REPLAY_TIMEOUT;
         loop {
             match self.observe().await? {
-                Process::Standby { position: Some(position), receiving: false, .. } => return Ok(position),
-                Process::Standby { receiving: true, .. } => self.detach().await?,
+                Process::Standby {
+                    position: Some(position),
+                    receiving: false,
+                    ..
+                } => return Ok(position),
+                Process::Standby {
+                    receiving: true, ..
+                } => self.detach().await?,
                 Process::Primary { .. } => {
                     return Err(PostgresError::State("the replica is a primary".to_owned()));
                 }
                 Process::Stopped { .. } => {
-                    return Err(PostgresError::State("PostgreSQL stopped during WAL replay".to_owned()));
+                    return Err(PostgresError::State(
+                        "PostgreSQL stopped during WAL replay".to_owned(),
+                    ));
                 }
                 _ if Instant::now() >= deadline => {
                     return Err(PostgresError::Timeout("replay local WAL"));
@@ -235,13 +312,20 @@ impl Replica {
         match self.archive_diverged(from).await {
             Ok(()) => Ok(()),
             // The upstream is unreachable, so the caller retries.
-            Err(error) if error.is_transient() && self.connect_upstream(from).await.is_err() => Err(error),
+            Err(error) if error.is_transient() && self.connect_upstream(from).await.is_err() => {
+                Err(error)
+            }
             Err(error) => {
                 tracing::warn!(unit = %self.settings.unit, error = %error.chain(), "archiving the entire unusable data directory");
                 self.stop_now().await?;
-                let end = Position { timeline: 0, flushed: Lsn(u64::MAX) };
-                let losses =
-                    LossManifest { incomplete: Some(error.chain()), ..self.empty_manifest(Lsn(0), end) };
+                let end = Position {
+                    timeline: 0,
+                    flushed: Lsn(u64::MAX),
+                };
+                let losses = LossManifest {
+                    incomplete: Some(error.chain()),
+                    ..self.empty_manifest(Lsn(0), end)
+                };
                 self.archive(losses).await
             }
         }
@@ -250,11 +334,17 @@ impl Replica {
     /// Archives the diverged WAL and the manifest, plus the data directory if decoding failed.
     async fn archive(&self, losses: LossManifest) -> Result<(), PostgresError> {
         let (fork, end) = (losses.fork, losses.end);
-        let metadata =
-            wal::DivergedWal { end, fork, primary_epoch: losses.epoch, archived_at: Timestamp::now() };
+        let metadata = wal::DivergedWal {
+            end,
+            fork,
+            primary_epoch: losses.epoch,
+            archived_at: Timestamp::now(),
+        };
         let (pg_wal, dir) = (self.pg_wal(), self.settings.dir.join("diverged-wal"));
         let (transactions, incomplete) = (losses.transactions, losses.incomplete.clone());
-        let decoding_failed = incomplete.as_deref().is_some_and(|reason| reason != UNDECLARED);
+        let decoding_failed = incomplete
+            .as_deref()
+            .is_some_and(|reason| reason != UNDECLARED);
         let data = decoding_failed.then(|| self.pgdata());
         let archive = self
             .run_blocking(move |_| {
@@ -283,9 +373,13 @@ impl Replica {
 
     /// Makes the staging directory the data directory.
     pub(crate) async fn install_staging_dir(&self, staging: PathBuf) -> Result<(), PostgresError> {
-        let (data, monitor, installation) =
-            (self.pgdata(), self.monitor.clone(), self.settings.installation.clone());
-        self.run_blocking(move |durable| install(durable, &monitor, &installation, &staging, &data)).await
+        let (data, monitor, installation) = (
+            self.pgdata(),
+            self.monitor.clone(),
+            self.settings.installation.clone(),
+        );
+        self.run_blocking(move |durable| install(durable, &monitor, &installation, &staging, &data))
+            .await
     }
 
     pub(crate) async fn run_tool(

@@ -95,25 +95,50 @@ impl Replica {
 
     /// Gives the roles with which clients can write their passwords of a generation. Open sessions continue.
     pub async fn set_passwords(&self, generation: u32) -> Result<(), PostgresError> {
-        if self.settings.secret.reloaded().generation(&self.settings.unit, ROLE_DBA) != generation {
-            return Err(PostgresError::State("the agent has not obtained the new passwords yet".to_owned()));
+        if self
+            .settings
+            .secret
+            .reloaded()
+            .generation(&self.settings.unit, ROLE_DBA)
+            != generation
+        {
+            return Err(PostgresError::State(
+                "the agent has not obtained the new passwords yet".to_owned(),
+            ));
         }
-        let (session, alter) =
-            (self.new_session().await?, self.writer_roles().map(|role| self.role_sql(role)));
-        session.rows("configure the session", UNLOGGED_STATEMENTS).await?;
-        session.commit_replicated("set the passwords", &(alter.concat() + &self.login_sql())).await
+        let (session, alter) = (
+            self.new_session().await?,
+            self.writer_roles().map(|role| self.role_sql(role)),
+        );
+        session
+            .rows("configure the session", UNLOGGED_STATEMENTS)
+            .await?;
+        session
+            .commit_replicated("set the passwords", &(alter.concat() + &self.login_sql()))
+            .await
     }
 
     /// SQL that sets a role's attributes and password.
     fn role_sql(&self, role: &str) -> String {
-        let password = literal(&self.settings.secret.reloaded().current_password(&self.settings.unit, role));
-        let row_security =
-            if [ROLE_REPLICATION, ROLE_MAINTENANCE].contains(&role) { "BYPASSRLS" } else { "NOBYPASSRLS" };
+        let password = literal(
+            &self
+                .settings
+                .secret
+                .reloaded()
+                .current_password(&self.settings.unit, role),
+        );
+        let row_security = if [ROLE_REPLICATION, ROLE_MAINTENANCE].contains(&role) {
+            "BYPASSRLS"
+        } else {
+            "NOBYPASSRLS"
+        };
         let specific = match role {
             ROLE_AGENT => "SUPERUSER CONNECTION LIMIT -1".to_owned(),
             ROLE_REPLICATION => "NOSUPERUSER REPLICATION CONNECTION LIMIT -1".to_owned(),
             ROLE_DBA => "NOSUPERUSER NOREPLICATION CONNECTION LIMIT 2".to_owned(),
-            ROLE_READ_ONLY => format!("NOSUPERUSER NOREPLICATION CONNECTION LIMIT {READ_ONLY_CONNECTIONS}"),
+            ROLE_READ_ONLY => {
+                format!("NOSUPERUSER NOREPLICATION CONNECTION LIMIT {READ_ONLY_CONNECTIONS}")
+            }
             _ => format!("NOSUPERUSER NOREPLICATION CONNECTION LIMIT {CLIENTS_MAX}"),
         };
         let object = format!("ROLE {}", identifier(role));
@@ -127,7 +152,13 @@ impl Replica {
     /// SQL that creates the platform's schema, to be run in the application's database.
     pub(crate) fn schema_sql(&self) -> String {
         let app = identifier(self.settings.application.as_str());
-        let fence = self.fence_sql(Epoch(0), &SyncSet { members: [].into(), required_acks: 1 });
+        let fence = self.fence_sql(
+            Epoch(0),
+            &SyncSet {
+                members: [].into(),
+                required_acks: 1,
+            },
+        );
         let outbox = self.settings.has_sidecars.then(|| {
             format!(
                 "CREATE SCHEMA outbox AUTHORIZATION {app}; SET ROLE {app};\n{}\nRESET ROLE;\n\n",
@@ -160,9 +191,15 @@ impl Replica {
         epoch: Epoch,
         set: &SyncSet,
     ) -> Result<(), PostgresError> {
-        let intact =
-            format!("SELECT {SCHEMA_DIGEST} = obj_description(to_regnamespace('dujiang'), 'pg_namespace')");
-        if flag(&session.prepared_row("verify the fence's objects", &intact).await?, 0) {
+        let intact = format!(
+            "SELECT {SCHEMA_DIGEST} = obj_description(to_regnamespace('dujiang'), 'pg_namespace')"
+        );
+        if flag(
+            &session
+                .prepared_row("verify the fence's objects", &intact)
+                .await?,
+            0,
+        ) {
             return Ok(());
         }
         self.files.drift().record(FENCE, "altered object");
@@ -178,9 +215,13 @@ impl Replica {
 
     /// Verifies and repairs the fence of a primary, unless the agent is changing it at this moment.
     pub(crate) async fn repair_fence(&self, session: &Session) -> Result<(), PostgresError> {
-        let Ok(fenced_set) = self.fenced_set.try_lock() else { return Ok(()) };
+        let Ok(fenced_set) = self.fenced_set.try_lock() else {
+            return Ok(());
+        };
         let state = self.state();
-        let (Some(epoch), Some(set)) = (state.primary_epoch, &state.sync_set) else { return Ok(()) };
+        let (Some(epoch), Some(set)) = (state.primary_epoch, &state.sync_set) else {
+            return Ok(());
+        };
         self.repair_schema(session, epoch, set).await?;
         if fenced_set.as_ref() != Some(set) {
             return Ok(());
@@ -192,7 +233,9 @@ impl Replica {
         );
         if !flag(&session.row("verify the fence's rows", &intact).await?, 0) {
             self.files.drift().record(FENCE, "changed row");
-            session.rows("rewrite the fence", &self.fence_sql(epoch, set)).await?;
+            session
+                .rows("rewrite the fence", &self.fence_sql(epoch, set))
+                .await?;
         }
         Ok(())
     }
@@ -200,25 +243,45 @@ impl Replica {
     /// Resets role and database defaults of protected parameters and all defaults of the read-only role, and restores
     /// role attributes and passwords.
     pub(crate) async fn repair_roles(&self, session: &Session) -> Result<(), PostgresError> {
-        for row in session.prepared_rows("list role and database defaults", DEFAULTS).await? {
+        for row in session
+            .prepared_rows("list role and database defaults", DEFAULTS)
+            .await?
+        {
             let name = field::<String>(&row, 0).and_then(|pair| protected(&pair));
             if let (Some(name), Some(alter)) = (name, field::<String>(&row, 1)) {
                 self.files.drift().record(name, &alter);
-                session.rows("reset a role or database default", &format!("{alter} RESET {name}")).await?;
+                session
+                    .rows(
+                        "reset a role or database default",
+                        &format!("{alter} RESET {name}"),
+                    )
+                    .await?;
             } else if let Some(alter) =
                 field::<String>(&row, 1).filter(|_| row.get(2) == Some(ROLE_READ_ONLY))
             {
                 // One reader's defaults would apply to all others, including the checkers.
-                self.files.drift().record(&format!("role {ROLE_READ_ONLY}"), &alter);
-                session.rows("reset the read-only role's defaults", &format!("{alter} RESET ALL")).await?;
+                self.files
+                    .drift()
+                    .record(&format!("role {ROLE_READ_ONLY}"), &alter);
+                session
+                    .rows(
+                        "reset the read-only role's defaults",
+                        &format!("{alter} RESET ALL"),
+                    )
+                    .await?;
             }
         }
         for role in self.roles() {
             let (digest, name) = (role_digest(role), literal(&identifier(role)));
-            let intact = format!("SELECT {digest} = shobj_description(to_regrole({name}), 'pg_authid')");
+            let intact =
+                format!("SELECT {digest} = shobj_description(to_regrole({name}), 'pg_authid')");
             if !flag(&session.prepared_row("verify a role", &intact).await?, 0) {
-                self.files.drift().record(&format!("role {role}"), "ALTER ROLE");
-                session.rows("restore a role", &(self.role_sql(role) + &self.login_sql())).await?;
+                self.files
+                    .drift()
+                    .record(&format!("role {role}"), "ALTER ROLE");
+                session
+                    .rows("restore a role", &(self.role_sql(role) + &self.login_sql()))
+                    .await?;
             }
         }
         self.repair_database(session).await
@@ -232,16 +295,26 @@ impl Replica {
                 AND has_database_privilege(datname, oid, 'CONNECT') FROM pg_database WHERE datname = {}",
             literal(name)
         );
-        if flag(&session.row("verify the database's attributes", &intact).await?, 0) {
+        if flag(
+            &session
+                .row("verify the database's attributes", &intact)
+                .await?,
+            0,
+        ) {
             return Ok(());
         }
-        self.files.drift().record(&format!("database {name}"), "ALTER DATABASE or REVOKE");
+        self.files
+            .drift()
+            .record(&format!("database {name}"), "ALTER DATABASE or REVOKE");
         let app = identifier(name);
         let repair = format!(
             "ALTER DATABASE {app} ALLOW_CONNECTIONS true CONNECTION LIMIT -1;
              ALTER DATABASE {app} OWNER TO {ROLE_AGENT}; GRANT ALL ON DATABASE {app} TO {app}"
         );
-        session.rows("restore the database's attributes", &repair).await.map(drop)
+        session
+            .rows("restore the database's attributes", &repair)
+            .await
+            .map(drop)
     }
 }
 

@@ -44,7 +44,10 @@ impl Replica {
             let sql = format!(
                 "SELECT pg_terminate_backend(pid) FROM pg_stat_ssl WHERE client_serial IN ({revoked})"
             );
-            self.session().await?.rows("terminate the sessions of removed hosts", &sql).await?;
+            self.session()
+                .await?
+                .rows("terminate the sessions of removed hosts", &sql)
+                .await?;
         }
         *lock(&self.loaded_certificate) = renewed;
         tracing::info!(unit = %self.settings.unit, "database certificate reloaded");
@@ -72,14 +75,15 @@ impl Replica {
         let processes = proc::processes_in(&self.pgdata())
             .map_err(file_error("list the processes in", &self.pgdata()))?;
         let postmaster = pid.filter(|pid| processes.contains(pid));
-        let postmaster =
-            postmaster.ok_or_else(|| PostgresError::State("the postmaster is not running".to_owned()))?;
+        let postmaster = postmaster
+            .ok_or_else(|| PostgresError::State("the postmaster is not running".to_owned()))?;
         kill(Pid::from_raw(postmaster), Signal::SIGHUP)
             .map_err(|errno| file_error("signal the process of", &path)(io::Error::from(errno)))
     }
 
     fn install(&self) -> Result<Bundle, PostgresError> {
-        let bundle = Bundle::read(&self.settings.database_identity).map_err(PostgresError::Identity)?;
+        let bundle =
+            Bundle::read(&self.settings.database_identity).map_err(PostgresError::Identity)?;
         self.settings.installation.create_dir(self.files.dir())?;
         let installation = &self.settings.installation;
         installation.write_private(&self.files.ca_certificate(), bundle.ca_certificate())?;

@@ -68,7 +68,11 @@ impl ConfigFiles {
                 custom: settings.parameters.clone(),
                 ..WrittenConfig::default()
             })),
-            drift: Arc::new(Mutex::new(DriftLog::new(settings.unit.clone(), settings.dc.clone(), serving))),
+            drift: Arc::new(Mutex::new(DriftLog::new(
+                settings.unit.clone(),
+                settings.dc.clone(),
+                serving,
+            ))),
         }
     }
 
@@ -117,7 +121,9 @@ impl ConfigFiles {
         // The password file comes first, so that a receiver with an outdated address can no longer connect.
         installation.write_private(
             &self.upstream_password(),
-            &upstream.map(|u| password_line(settings, u)).unwrap_or_default(),
+            &upstream
+                .map(|u| password_line(settings, u))
+                .unwrap_or_default(),
         )?;
         // An override is recorded before the new content erases it.
         self.revert(&written, installation)?;
@@ -158,11 +164,18 @@ impl ConfigFiles {
     }
 
     /// Restores edited files and removes protected parameters from `postgresql.auto.conf`. Blocks on the disk.
-    pub(crate) fn revert_overrides(&self, installation: &Installation) -> Result<(), PostgresError> {
+    pub(crate) fn revert_overrides(
+        &self,
+        installation: &Installation,
+    ) -> Result<(), PostgresError> {
         self.revert(&lock(&self.written), installation)
     }
 
-    fn revert(&self, written: &WrittenConfig, installation: &Installation) -> Result<(), PostgresError> {
+    fn revert(
+        &self,
+        written: &WrittenConfig,
+        installation: &Installation,
+    ) -> Result<(), PostgresError> {
         let restore = |path: &Path, name: &str, source: &str, expected: &str, actual: &str| {
             let mut settings: BTreeSet<&str> = drift::changed(expected, actual);
             if settings.is_empty() {
@@ -171,9 +184,14 @@ impl ConfigFiles {
             for setting in settings {
                 self.drift().record(setting, source);
             }
-            installation.write_private(path, expected).map(|()| self.drift().needs_reload = true)
+            installation
+                .write_private(path, expected)
+                .map(|()| self.drift().needs_reload = true)
         };
-        for (name, expected) in [("postgresql.conf", &written.main), ("pg_hba.conf", &written.hba)] {
+        for (name, expected) in [
+            ("postgresql.conf", &written.main),
+            ("pg_hba.conf", &written.hba),
+        ] {
             let Some(expected) = expected else { continue };
             let path = self.dir.join(name);
             let actual = read(&path)?;
@@ -182,10 +200,18 @@ impl ConfigFiles {
             }
         }
         let actual = read(&self.auto)?;
-        let allowed: String =
-            actual.split_inclusive('\n').filter(|line| drift::protected(line).is_none()).collect();
+        let allowed: String = actual
+            .split_inclusive('\n')
+            .filter(|line| drift::protected(line).is_none())
+            .collect();
         if allowed != actual {
-            restore(&self.auto, "postgresql.auto.conf", "ALTER SYSTEM", &allowed, &actual)?;
+            restore(
+                &self.auto,
+                "postgresql.auto.conf",
+                "ALTER SYSTEM",
+                &allowed,
+                &actual,
+            )?;
         }
         Ok(())
     }
@@ -194,7 +220,9 @@ impl ConfigFiles {
     /// loaded and then removed from its file. Earlier values are accepted because a reload is asynchronous.
     pub(crate) fn check_effective(&self, name: &'static str, value: String) {
         // An observation must not wait for a writer that is blocked on I/O.
-        let Ok(written) = self.written.try_lock() else { return };
+        let Ok(written) = self.written.try_lock() else {
+            return;
+        };
         let mut log = self.drift();
         if written.main.is_some() && !log.needs_reload && !written.values.contains(&(name, value)) {
             log.record(name, "running server");
@@ -207,7 +235,10 @@ impl ConfigFiles {
         let mut values = parameters(settings, &State::default(), self, "");
         values.retain(|(name, _)| PINNED.contains(name));
         values.insert(0, ("config_file", self.main().display().to_string()));
-        values.into_iter().flat_map(|(name, value)| ["-c".to_owned(), format!("{name}={value}")]).collect()
+        values
+            .into_iter()
+            .flat_map(|(name, value)| ["-c".to_owned(), format!("{name}={value}")])
+            .collect()
     }
 
     /// Writes the password file of the tools, for one source.
@@ -217,7 +248,9 @@ impl ConfigFiles {
         from: &Upstream,
     ) -> Result<(), PostgresError> {
         settings.installation.create_dir(&self.dir)?;
-        settings.installation.write_private(&self.tool_password(), &password_line(settings, from))
+        settings
+            .installation
+            .write_private(&self.tool_password(), &password_line(settings, from))
     }
 }
 
@@ -229,7 +262,11 @@ fn read(path: &Path) -> Result<String, PostgresError> {
 
 fn password_line(settings: &Settings, upstream: &Upstream) -> String {
     let password = settings.secret.password(&settings.unit, ROLE_REPLICATION);
-    format!("{}:{}:*:{ROLE_REPLICATION}:{password}\n", upstream.address.ip(), upstream.address.port())
+    format!(
+        "{}:{}:*:{ROLE_REPLICATION}:{password}\n",
+        upstream.address.ip(),
+        upstream.address.port()
+    )
 }
 
 /// Connection string for the replication role. Credentials come from files that libpq rereads for each
@@ -287,9 +324,12 @@ fn parameters(
 ) -> Vec<(&'static str, String)> {
     let tuning = &settings.tuning;
     let upstream = state.upstream.as_ref();
-    let conninfo =
-        upstream.map(|u| conninfo(files, u, &files.upstream_password(), name, None)).unwrap_or_default();
-    let slot = upstream.map(|_| slot_name(&settings.member)).unwrap_or_default();
+    let conninfo = upstream
+        .map(|u| conninfo(files, u, &files.upstream_password(), name, None))
+        .unwrap_or_default();
+    let slot = upstream
+        .map(|_| slot_name(&settings.member))
+        .unwrap_or_default();
     // "." is the data directory.
     let (listen, sockets, suffix) = match settings.listen {
         ListenMode::Network => (settings.address.ip().to_string(), "", ""),
@@ -301,7 +341,10 @@ fn parameters(
         ("unix_socket_directories", sockets.to_owned()),
         ("unix_socket_permissions", "0700".to_owned()),
         ("hba_file", files.hba().display().to_string()),
-        ("cluster_name", format!("{} {}{suffix}", settings.unit, settings.dc)),
+        (
+            "cluster_name",
+            format!("{} {}{suffix}", settings.unit, settings.dc),
+        ),
         (
             "max_connections",
             (CLIENTS_MAX + REPLICATION_CONNECTIONS + READ_ONLY_CONNECTIONS + RESERVED).to_string(),
@@ -317,7 +360,10 @@ fn parameters(
         ("ssl_cert_file", files.identity().display().to_string()),
         ("ssl_key_file", files.identity().display().to_string()),
         ("ssl_ca_file", files.ca_certificate().display().to_string()),
-        ("ssl_crl_file", files.revocation_list().display().to_string()),
+        (
+            "ssl_crl_file",
+            files.revocation_list().display().to_string(),
+        ),
         ("tcp_keepalives_idle", "5".to_owned()),
         ("tcp_keepalives_interval", "1".to_owned()),
         ("tcp_keepalives_count", "3".to_owned()),
@@ -336,7 +382,10 @@ fn parameters(
         ("restore_command", String::new()),
         ("wal_level", "logical".to_owned()),
         ("synchronous_commit", "on".to_owned()),
-        ("synchronous_standby_names", sync_names(state.sync_set.as_ref())),
+        (
+            "synchronous_standby_names",
+            sync_names(state.sync_set.as_ref()),
+        ),
         ("max_wal_size", format!("{}MB", tuning.max_wal_mb())),
         ("wal_buffers", format!("{}MB", tuning.wal_buffers_mb())),
         ("checkpoint_timeout", "2min".to_owned()),
@@ -351,7 +400,10 @@ fn parameters(
         ("max_replication_slots", "16".to_owned()),
         ("wal_keep_size", format!("{}MB", tuning.wal_keep_mb)),
         // An absent standby must not fill the primary's disk; it is cloned again instead.
-        ("max_slot_wal_keep_size", format!("{}MB", tuning.slot_keep_mb)),
+        (
+            "max_slot_wal_keep_size",
+            format!("{}MB", tuning.slot_keep_mb),
+        ),
         ("wal_sender_timeout", "3s".to_owned()),
         ("wal_receiver_timeout", "3s".to_owned()),
         ("wal_receiver_status_interval", "1s".to_owned()),
@@ -359,7 +411,9 @@ fn parameters(
         ("hot_standby", "on".to_owned()),
         (
             "recovery_target_timeline",
-            state.target_timeline.map_or("latest".to_owned(), |timeline| timeline.to_string()),
+            state
+                .target_timeline
+                .map_or("latest".to_owned(), |timeline| timeline.to_string()),
         ),
         ("primary_conninfo", conninfo),
         ("primary_slot_name", slot),
@@ -398,8 +452,9 @@ fn main_text(values: &[(&str, String)]) -> String {
 /// Appends a unit's own parameters, which override earlier lines. Validation has restricted their names and characters.
 fn with_custom(managed: &str, custom: &BTreeMap<String, String>) -> String {
     let mut text = managed.to_owned();
-    for (name, value) in
-        custom.iter().filter(|(name, value)| dujiang_api::parameters::check(name, value).is_ok())
+    for (name, value) in custom
+        .iter()
+        .filter(|(name, value)| dujiang_api::parameters::check(name, value).is_ok())
     {
         let _ = writeln!(text, "{name} = '{value}'");
     }
@@ -437,12 +492,18 @@ mod tests {
 
     fn set(need: u8, members: &[&str]) -> SyncSet {
         let members: BTreeSet<DcId> = members.iter().map(|dc| DcId::new(*dc).unwrap()).collect();
-        SyncSet { members, required_acks: need }
+        SyncSet {
+            members,
+            required_acks: need,
+        }
     }
 
     #[test]
     fn undersized_sync_set_blocks_commits() {
-        assert_eq!(sync_names(Some(&set(1, &["a-1", "b"]))), "ANY 1 (\"a-1\", \"b\")");
+        assert_eq!(
+            sync_names(Some(&set(1, &["a-1", "b"]))),
+            "ANY 1 (\"a-1\", \"b\")"
+        );
         assert_eq!(sync_names(Some(&set(1, &[]))), "ANY 1 (\"-none-\")");
         assert_eq!(sync_names(Some(&set(2, &["a"]))), "ANY 1 (\"-none-\")");
         assert_eq!(sync_names(None), "ANY 1 (\"-none-\")");

@@ -56,16 +56,25 @@ const UNPINNED: &[&str] = &[
 
 /// The protected parameter that a configuration line or a `name=value` pair sets, if any.
 pub(crate) fn protected(line: &str) -> Option<&'static str> {
-    let name =
-        line.trim_start().split(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '.').next()?;
-    PINNED.iter().chain(UNPINNED).copied().find(|parameter| parameter.eq_ignore_ascii_case(name))
+    let name = line
+        .trim_start()
+        .split(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '.')
+        .next()?;
+    PINNED
+        .iter()
+        .chain(UNPINNED)
+        .copied()
+        .find(|parameter| parameter.eq_ignore_ascii_case(name))
 }
 
 /// The protected parameters whose lines differ between two versions of a file.
 pub(crate) fn changed(expected: &str, actual: &str) -> BTreeSet<&'static str> {
     let (expected, actual): (BTreeSet<_>, BTreeSet<_>) =
         (expected.lines().collect(), actual.lines().collect());
-    expected.symmetric_difference(&actual).filter_map(|line| protected(line)).collect()
+    expected
+        .symmetric_difference(&actual)
+        .filter_map(|line| protected(line))
+        .collect()
 }
 
 /// The overrides detected on one replica since the agent started.
@@ -107,10 +116,15 @@ impl DriftLog {
     pub(crate) fn record(&mut self, setting: &str, source: &str) {
         tracing::warn!(unit = %self.unit, setting, source, "configuration drift detected");
         let count = self.entries.get(setting).map_or(0, |drift| drift.count) + 1;
-        let drift =
-            Drift { setting: setting.to_owned(), source: source.to_owned(), at: Timestamp::now(), count };
+        let drift = Drift {
+            setting: setting.to_owned(),
+            source: source.to_owned(),
+            at: Timestamp::now(),
+            count,
+        };
         self.entries.insert(setting.to_owned(), drift);
-        let affects_commits = [SYNC_NAMES, FENCE].contains(&setting) || setting.starts_with("include");
+        let affects_commits =
+            [SYNC_NAMES, FENCE].contains(&setting) || setting.starts_with("include");
         if let Some(epoch) = self.serving.filter(|_| affects_commits) {
             self.generation += 1;
             self.unverified.get_or_insert(UnverifiedInterval {
@@ -133,9 +147,18 @@ mod tests {
         for line in ["fsync = 'off'", "\t FSync off", "fsync=off", "fsync'off'"] {
             assert_eq!(protected(line), Some("fsync"), "{line}");
         }
-        for line in ["", "# fsync = off", "fsync.note = 1", "work_mem = '1MB'", "同步"] {
+        for line in [
+            "",
+            "# fsync = off",
+            "fsync.note = 1",
+            "work_mem = '1MB'",
+            "同步",
+        ] {
             assert_eq!(protected(line), None, "{line}");
         }
-        assert_eq!(changed("fsync = on\nssl = on", "ssl = on\ninclude 'x'"), ["fsync", "include"].into());
+        assert_eq!(
+            changed("fsync = on\nssl = on", "ssl = on\ninclude 'x'"),
+            ["fsync", "include"].into()
+        );
     }
 }

@@ -32,10 +32,12 @@ impl Replica {
     pub async fn enforce_configuration(&self) -> Result<(), PostgresError> {
         let started = Timestamp::now();
         let (files, installation) = (self.files.clone(), self.settings.installation.clone());
-        self.run_blocking(move |_| files.revert_overrides(&installation)).await?;
+        self.run_blocking(move |_| files.revert_overrides(&installation))
+            .await?;
         let needs_reload = std::mem::take(&mut self.files.drift().needs_reload);
         if needs_reload {
-            self.signal_reload().inspect_err(|_| self.files.drift().needs_reload = true)?;
+            self.signal_reload()
+                .inspect_err(|_| self.files.drift().needs_reload = true)?;
         }
         // Only a primary has a sync set. Standbys receive catalog repairs through replication.
         if self.state().sync_set.is_some() {
@@ -55,12 +57,20 @@ impl Replica {
             let session = self.new_session().await?;
             // Repairs must not queue behind locks, and one of them contains a password.
             session
-                .rows("configure the session", &format!("SET lock_timeout = '200ms'; {UNLOGGED_STATEMENTS}"))
+                .rows(
+                    "configure the session",
+                    &format!("SET lock_timeout = '200ms'; {UNLOGGED_STATEMENTS}"),
+                )
                 .await?;
             session
         };
         let result = async {
-            if flag(&session.row("read the recovery state", "SELECT pg_is_in_recovery()").await?, 0) {
+            if flag(
+                &session
+                    .row("read the recovery state", "SELECT pg_is_in_recovery()")
+                    .await?,
+                0,
+            ) {
                 return Ok(());
             }
             self.terminate_blockers(&session).await?;
@@ -78,7 +88,9 @@ impl Replica {
 
     async fn terminate_blockers(&self, session: &Session) -> Result<(), PostgresError> {
         let role = literal(&identifier(self.settings.application.as_str()));
-        let sql = format!("{BLOCKERS} AND usesysid IN (to_regrole({role}), to_regrole('{ROLE_READ_ONLY}'))");
+        let sql = format!(
+            "{BLOCKERS} AND usesysid IN (to_regrole({role}), to_regrole('{ROLE_READ_ONLY}'))"
+        );
         for pid in session
             .prepared_rows("list blocking sessions", &sql)
             .await?

@@ -77,12 +77,19 @@ pub enum PostgresError {
 impl PostgresError {
     /// True if a prompt retry may succeed, for example once the upstream is ready.
     pub fn is_transient(&self) -> bool {
-        matches!(self, Self::Sql { .. } | Self::Timeout(_) | Self::State(_) | Self::Identity(_))
+        matches!(
+            self,
+            Self::Sql { .. } | Self::Timeout(_) | Self::State(_) | Self::Identity(_)
+        )
     }
 
     /// The SQLSTATE, if the error came from the server.
     pub(crate) fn sqlstate(&self) -> Option<&SqlState> {
-        if let Self::Sql { source, .. } = self { source.code() } else { None }
+        if let Self::Sql { source, .. } = self {
+            source.code()
+        } else {
+            None
+        }
     }
 
     /// The error with its causes, in one line.
@@ -96,5 +103,9 @@ pub(crate) fn file_error<'a>(
     operation: &'static str,
     path: &'a std::path::Path,
 ) -> impl FnOnce(io::Error) -> PostgresError + 'a {
-    move |source| PostgresError::File { operation, path: path.to_owned(), source }
+    move |source| PostgresError::File {
+        operation,
+        path: path.to_owned(),
+        source,
+    }
 }

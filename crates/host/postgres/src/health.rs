@@ -25,13 +25,22 @@ impl Replica {
     pub async fn inspect(&self) -> Result<Process, PostgresError> {
         let mut process = self.observe().await?;
         let ended = matches!(process, Process::Stopped { .. });
-        let log = if ended { self.log_tail() } else { String::new() };
+        let log = if ended {
+            self.log_tail()
+        } else {
+            String::new()
+        };
         let (mut monitor, now_ms) = (lock(&self.monitor), boottime_ms());
         if is_crash(&log) {
             let causes = ["FATAL", "PANIC", "WARNING", "CONTEXT", "(PID "];
-            let lines: Vec<_> =
-                log.lines().filter(|line| causes.iter().any(|word| line.contains(word))).collect();
-            monitor.detector.failed(&format!("PostgreSQL crashed: {}", excerpt(lines.join("\n").as_bytes())));
+            let lines: Vec<_> = log
+                .lines()
+                .filter(|line| causes.iter().any(|word| line.contains(word)))
+                .collect();
+            monitor.detector.failed(&format!(
+                "PostgreSQL crashed: {}",
+                excerpt(lines.join("\n").as_bytes())
+            ));
         }
         if ended || matches!(process, Process::Primary { .. }) {
             monitor.log_from = None;
@@ -44,14 +53,20 @@ impl Replica {
     /// Damage and replay as of the last [`Replica::inspect`], and past rebuilds. `remedy` is left empty.
     pub fn health(&self) -> ReplicaHealth {
         let (state, data) = (self.state(), self.pgdata());
-        let missing = REQUIRED_FILES.iter().find(|name| !state.broken && !data.join(name).is_file());
+        let missing = REQUIRED_FILES
+            .iter()
+            .find(|name| !state.broken && !data.join(name).is_file());
         let exists = data.exists();
         let monitor = lock(&self.monitor);
-        let damage = state.lost.or(missing.map(|name| format!("{name} is missing")));
+        let damage = state
+            .lost
+            .or(missing.map(|name| format!("{name} is missing")));
         ReplicaHealth {
             lease_expired: false,
             restarting: false,
-            damage: damage.or_else(|| monitor.detector.damage()).filter(|_| exists),
+            damage: damage
+                .or_else(|| monitor.detector.damage())
+                .filter(|_| exists),
             remedy: None,
             timeline: monitor.detector.flushed().timeline,
             replay: monitor.replay,
@@ -68,15 +83,23 @@ impl Replica {
             return Ok(());
         }
         let monitor = self.monitor.clone();
-        self.update_state(move |state| state.flushed = lock(&monitor).detector.flushed()).await
+        self.update_state(move |state| state.flushed = lock(&monitor).detector.flushed())
+            .await
     }
 
     /// Ends a pause or a delay of WAL replay.
     pub async fn resume_replay(&self) -> Result<(), PostgresError> {
         let session = self.session().await?;
-        session.rows("resume WAL replay", "SELECT pg_wal_replay_resume()").await?;
+        session
+            .rows("resume WAL replay", "SELECT pg_wal_replay_resume()")
+            .await?;
         if lock(&self.monitor).mode == ReplayMode::Delayed {
-            session.rows("remove the replay delay", "ALTER SYSTEM RESET recovery_min_apply_delay").await?;
+            session
+                .rows(
+                    "remove the replay delay",
+                    "ALTER SYSTEM RESET recovery_min_apply_delay",
+                )
+                .await?;
             self.reload(&session).await?;
         }
         Ok(())
@@ -115,10 +138,14 @@ impl Replica {
 
     /// The end of the current standby's log; empty if it cannot be read.
     fn log_tail(&self) -> String {
-        let Some(from) = lock(&self.monitor).log_from else { return String::new() };
+        let Some(from) = lock(&self.monitor).log_from else {
+            return String::new();
+        };
         let read = || -> io::Result<Vec<u8>> {
             let mut log = File::open(self.log_file())?;
-            log.seek(SeekFrom::Start(from.max(log.metadata()?.len().saturating_sub(LOG_TAIL_BYTES))))?;
+            log.seek(SeekFrom::Start(
+                from.max(log.metadata()?.len().saturating_sub(LOG_TAIL_BYTES)),
+            ))?;
             let mut bytes = Vec::new();
             log.take(LOG_TAIL_BYTES).read_to_end(&mut bytes)?;
             Ok(bytes)

@@ -37,18 +37,28 @@ impl Replica {
     pub async fn apply_parameters(&self, unit: &Unit) -> Result<DatabaseReport, PostgresError> {
         let (files, installation) = (self.files.clone(), self.settings.installation.clone());
         let parameters = unit.spec.parameters.clone();
-        let is_changed = self.run_blocking(move |_| files.set_parameters(parameters, &installation)).await?;
+        let is_changed = self
+            .run_blocking(move |_| files.set_parameters(parameters, &installation))
+            .await?;
         // A stopped server reads the file when it starts.
         if is_changed && self.current_run().is_some() {
-            self.signal_reload().inspect_err(|_| self.files.drift().needs_reload = true)?;
+            self.signal_reload()
+                .inspect_err(|_| self.files.drift().needs_reload = true)?;
         }
-        let mut report = DatabaseReport { revision: unit.metadata.revision, ..DatabaseReport::default() };
+        let mut report = DatabaseReport {
+            revision: unit.metadata.revision,
+            ..DatabaseReport::default()
+        };
         // A new session inherits the result of the reload from the postmaster.
         if let Ok(session) = self.new_session().await {
             let sql = "SELECT split_part(current_setting('server_version'), ' ', 1), pg_database_size(current_database())";
-            let row = session.rows_within(QUERY_TIMEOUT, "read the version", sql).await?.pop();
-            (report.version, report.bytes) =
-                row.map(|row| (field(&row, 0), field(&row, 1))).unwrap_or_default();
+            let row = session
+                .rows_within(QUERY_TIMEOUT, "read the version", sql)
+                .await?
+                .pop();
+            (report.version, report.bytes) = row
+                .map(|row| (field(&row, 0), field(&row, 1)))
+                .unwrap_or_default();
             let sql = format!(
                 "SELECT name FROM pg_settings WHERE pending_restart
                  OR name = 'shared_buffers' AND pg_size_bytes(current_setting(name)) <> {}::bigint << 20 ORDER BY name",
@@ -73,7 +83,11 @@ impl Replica {
              FROM {} ORDER BY xact_start, pid",
             client_sessions()
         );
-        let rows = self.new_session().await?.rows("list the sessions", &sql).await?;
+        let rows = self
+            .new_session()
+            .await?
+            .rows("list the sessions", &sql)
+            .await?;
         let session = |row| {
             let blockers: String = field(row, 6)?;
             Some(DatabaseSession {
@@ -83,7 +97,10 @@ impl Replica {
                 state: field(row, 3),
                 transaction_ms: field(row, 4),
                 wait_event: field(row, 5),
-                blocked_by: blockers.split(' ').filter_map(|pid| pid.parse().ok()).collect(),
+                blocked_by: blockers
+                    .split(' ')
+                    .filter_map(|pid| pid.parse().ok())
+                    .collect(),
                 query: field(row, 7)?,
             })
         };
@@ -92,10 +109,25 @@ impl Replica {
 
     /// Cancels the statement of one of the [`Self::client_sessions`], or terminates the session.
     pub async fn cancel_session(&self, pid: i32, terminate: bool) -> Result<(), PostgresError> {
-        let function = if terminate { "pg_terminate_backend" } else { "pg_cancel_backend" };
-        let sql = format!("SELECT {function}(pid) FROM {} AND pid = {pid}", client_sessions());
-        if self.new_session().await?.rows("cancel a session", &sql).await?.is_empty() {
-            return Err(PostgresError::State(format!("no client session has the process ID {pid}")));
+        let function = if terminate {
+            "pg_terminate_backend"
+        } else {
+            "pg_cancel_backend"
+        };
+        let sql = format!(
+            "SELECT {function}(pid) FROM {} AND pid = {pid}",
+            client_sessions()
+        );
+        if self
+            .new_session()
+            .await?
+            .rows("cancel a session", &sql)
+            .await?
+            .is_empty()
+        {
+            return Err(PostgresError::State(format!(
+                "no client session has the process ID {pid}"
+            )));
         }
         Ok(())
     }
@@ -105,7 +137,12 @@ impl Replica {
         let (session, mut activity) = (self.new_session().await?, Activity::default());
         for (kind, table, key) in ACTIVITY {
             if !flag(
-                &session.row("find a table", &format!("SELECT to_regclass('{table}') IS NOT NULL")).await?,
+                &session
+                    .row(
+                        "find a table",
+                        &format!("SELECT to_regclass('{table}') IS NOT NULL"),
+                    )
+                    .await?,
                 0,
             ) {
                 continue;
@@ -113,11 +150,21 @@ impl Replica {
             let sql = format!(
                 "SELECT {key}, count(*) OVER () FROM {table} WHERE created_at >= '{since}' ORDER BY created_at LIMIT {RECORDS_MAX}"
             );
-            let rows = session.application_rows(QUERY_TIMEOUT, "list recent activity", 2, &sql).await?;
-            activity.counts.insert(kind, rows.first().and_then(|row| field(row, 1)).unwrap_or_default());
-            activity
-                .records
-                .extend(rows.iter().filter_map(|row| Some(ActivityRecord { kind, id: field(row, 0)? })));
+            let rows = session
+                .application_rows(QUERY_TIMEOUT, "list recent activity", 2, &sql)
+                .await?;
+            activity.counts.insert(
+                kind,
+                rows.first()
+                    .and_then(|row| field(row, 1))
+                    .unwrap_or_default(),
+            );
+            activity.records.extend(rows.iter().filter_map(|row| {
+                Some(ActivityRecord {
+                    kind,
+                    id: field(row, 0)?,
+                })
+            }));
         }
         Ok(activity)
     }
@@ -125,10 +172,14 @@ impl Replica {
     /// Runs an application's query, with its privileges, and fails if it returns rows. The error omits them, because it is
     /// shown to users who may not read the data.
     pub async fn run_check(&self, query: &str) -> Result<(), PostgresError> {
-        let sql =
-            format!("SELECT count(*) FROM ({}\n) AS violations", query.trim_end().trim_end_matches(';'));
+        let sql = format!(
+            "SELECT count(*) FROM ({}\n) AS violations",
+            query.trim_end().trim_end_matches(';')
+        );
         let session = self.new_session().await?;
-        let rows = session.application_rows(CHECK_TIMEOUT, "run the application's check", 1, &sql).await?;
+        let rows = session
+            .application_rows(CHECK_TIMEOUT, "run the application's check", 1, &sql)
+            .await?;
         match rows.first().and_then(|row| field::<u64>(row, 0)) {
             Some(0) => Ok(()),
             count => Err(PostgresError::State(format!(

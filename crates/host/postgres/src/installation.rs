@@ -66,7 +66,10 @@ impl Installation {
                     "PostgreSQL does not run as root, and there is no user {USER}"
                 ))
             })?;
-            Some(UserIds { uid: user.uid.as_raw(), gid: user.gid.as_raw() })
+            Some(UserIds {
+                uid: user.uid.as_raw(),
+                gid: user.gid.as_raw(),
+            })
         } else {
             None
         };
@@ -75,14 +78,23 @@ impl Installation {
 
     /// All installations on the host by version. Of several with one version, this one is preferred.
     pub async fn alternatives(&self) -> BTreeMap<String, Self> {
-        let entries = [OPTIONAL, DEBIAN].into_iter().flat_map(fs::read_dir).flatten().flatten();
+        let entries = [OPTIONAL, DEBIAN]
+            .into_iter()
+            .flat_map(fs::read_dir)
+            .flatten()
+            .flatten();
         let mut dirs: Vec<PathBuf> = entries.map(|entry| entry.path().join("bin")).collect();
-        dirs.extend(std::env::split_paths(&std::env::var_os(ENV_PATH).unwrap_or_default()));
+        dirs.extend(std::env::split_paths(
+            &std::env::var_os(ENV_PATH).unwrap_or_default(),
+        ));
         dirs.retain(|bin| *bin != self.bin && bin.is_absolute());
         dirs.push(self.bin.clone());
         let mut all = BTreeMap::new();
         for bin in dirs {
-            let installation = Self { bin, user: self.user };
+            let installation = Self {
+                bin,
+                user: self.user,
+            };
             if let Ok(version) = installation.version().await {
                 all.insert(version, installation);
             }
@@ -99,7 +111,11 @@ impl Installation {
         dir: &Path,
     ) -> Result<Self, PostgresError> {
         let data = fs::read_to_string(dir.join("pgdata/PG_VERSION")).ok();
-        let Some(major) = data.as_deref().or(version).and_then(|text| text.trim().split('.').next()) else {
+        let Some(major) = data
+            .as_deref()
+            .or(version)
+            .and_then(|text| text.trim().split('.').next())
+        else {
             return Ok(self.clone());
         };
         // A probe that timed out on a busy host must not keep a replica from starting.
@@ -109,9 +125,16 @@ impl Installation {
         let mut candidates = alternatives.clone();
         candidates.retain(|found, _| found.split('.').next() == Some(major));
         let exact = version.and_then(|version| candidates.get(version));
-        let fallback = || candidates.values().find(|it| *it == self).or_else(|| candidates.values().next());
+        let fallback = || {
+            candidates
+                .values()
+                .find(|it| *it == self)
+                .or_else(|| candidates.values().next())
+        };
         exact.or_else(fallback).cloned().ok_or_else(|| {
-            PostgresError::Missing(format!("PostgreSQL {major} is not installed in {DEBIAN} or {OPTIONAL}"))
+            PostgresError::Missing(format!(
+                "PostgreSQL {major} is not installed in {DEBIAN} or {OPTIONAL}"
+            ))
         })
     }
 
@@ -141,29 +164,38 @@ impl Installation {
     /// Creates a directory with mode 0700, owned by PostgreSQL's user.
     pub fn create_dir(&self, path: &Path) -> Result<(), PostgresError> {
         fs::create_dir_all(path).map_err(file_error("create", path))?;
-        fs::set_permissions(path, fs::Permissions::from_mode(0o700)).map_err(file_error("chmod", path))?;
+        fs::set_permissions(path, fs::Permissions::from_mode(0o700))
+            .map_err(file_error("chmod", path))?;
         self.chown(path)
     }
 
     /// Atomically writes a file that only PostgreSQL's user can read. It has its owner before it becomes visible.
     pub(crate) fn write_private(&self, path: &Path, text: &str) -> Result<(), PostgresError> {
         let (uid, gid) = self.user.map(|user| (user.uid, user.gid)).unzip();
-        files::replace(path, text.as_bytes(), files::MODE_SECRET, |file| fchown(file, uid, gid))
-            .map_err(file_error("write", path))
+        files::replace(path, text.as_bytes(), files::MODE_SECRET, |file| {
+            fchown(file, uid, gid)
+        })
+        .map_err(file_error("write", path))
     }
 
     /// Makes PostgreSQL's user the owner of `path`.
     pub fn chown(&self, path: &Path) -> Result<(), PostgresError> {
         let Some(user) = self.user else { return Ok(()) };
-        chown(path, Some(Uid::from_raw(user.uid)), Some(Gid::from_raw(user.gid)))
-            .map_err(|errno| file_error("chown", path)(io::Error::from(errno)))
+        chown(
+            path,
+            Some(Uid::from_raw(user.uid)),
+            Some(Gid::from_raw(user.gid)),
+        )
+        .map_err(|errno| file_error("chown", path)(io::Error::from(errno)))
     }
 
     /// Checks that PostgreSQL's user can traverse the ancestors of `dir`; PostgreSQL's own error is unclear.
     pub fn check_reachable(&self, dir: &Path) -> Result<(), PostgresError> {
         let Some(user) = self.user else { return Ok(()) };
         for ancestor in dir.ancestors().skip(1) {
-            let Ok(meta) = fs::metadata(ancestor) else { continue };
+            let Ok(meta) = fs::metadata(ancestor) else {
+                continue;
+            };
             let mode = meta.mode();
             let may_enter = if meta.uid() == user.uid {
                 mode & 0o100 != 0
@@ -185,25 +217,55 @@ impl Installation {
     /// The version of the server, e.g. `15.14`.
     pub async fn version(&self) -> Result<String, PostgresError> {
         let args = vec!["--version".to_owned()];
-        let (env, input, limit, marker) = (BTreeMap::new(), String::new(), VERSION_TIMEOUT, Path::new(""));
+        let (env, input, limit, marker) = (
+            BTreeMap::new(),
+            String::new(),
+            VERSION_TIMEOUT,
+            Path::new(""),
+        );
         let priority = Priority::Serving;
         let output = self
-            .run(Invocation { program: "postgres", args, env, input, timeout: limit, marker, priority })
+            .run(Invocation {
+                program: "postgres",
+                args,
+                env,
+                input,
+                timeout: limit,
+                marker,
+                priority,
+            })
             .await?;
         // "postgres (PostgreSQL) 15.14 (Debian 15.14-0+deb12u1)"
-        Ok(output.split_whitespace().nth(2).unwrap_or("unknown").to_owned())
+        Ok(output
+            .split_whitespace()
+            .nth(2)
+            .unwrap_or("unknown")
+            .to_owned())
     }
 
     /// Runs a program to completion and returns its standard output.
     pub async fn run(&self, invocation: Invocation<'_>) -> Result<String, PostgresError> {
         let program = invocation.program.to_owned();
-        let failed = |source| PostgresError::Run { program: program.clone(), source };
+        let failed = |source| PostgresError::Run {
+            program: program.clone(),
+            source,
+        };
         let mut command = Command::new(self.path(invocation.program));
-        command.args(&invocation.args).envs(&invocation.env).current_dir("/").process_group(0);
+        command
+            .args(&invocation.args)
+            .envs(&invocation.env)
+            .current_dir("/")
+            .process_group(0);
         // The output is parsed, so it must not be localized.
-        command.env("LC_ALL", "C").env(ENV_RECORD, invocation.marker);
+        command
+            .env("LC_ALL", "C")
+            .env(ENV_RECORD, invocation.marker);
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
-        command.stdin(if invocation.input.is_empty() { Stdio::null() } else { Stdio::piped() });
+        command.stdin(if invocation.input.is_empty() {
+            Stdio::null()
+        } else {
+            Stdio::piped()
+        });
         self.set_user(command.as_std_mut());
         let mut child = command.spawn().map_err(failed)?;
         // Cancelling this future kills the whole process group.
@@ -227,11 +289,18 @@ impl Installation {
                 excerpt: format!("timed out after {:?}", invocation.timeout),
             });
         };
-        let Output { status, stdout, stderr } = result.map_err(failed)?;
+        let Output {
+            status,
+            stdout,
+            stderr,
+        } = result.map_err(failed)?;
         if status.success() {
             Ok(String::from_utf8_lossy(&stdout).into_owned())
         } else {
-            Err(PostgresError::Tool { program, excerpt: format!("{status}: {}", excerpt(&stderr)) })
+            Err(PostgresError::Tool {
+                program,
+                excerpt: format!("{status}: {}", excerpt(&stderr)),
+            })
         }
     }
 }
@@ -270,7 +339,11 @@ impl Drop for KillOnDrop {
 pub(crate) fn excerpt(text: &[u8]) -> String {
     let tail = &text[text.len().saturating_sub(EXCERPT_BYTES)..];
     let text = String::from_utf8_lossy(tail);
-    text.lines().map(str::trim).filter(|line| !line.is_empty()).collect::<Vec<_>>().join("; ")
+    text.lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty())
+        .collect::<Vec<_>>()
+        .join("; ")
 }
 
 fn newest(versions: &Path) -> Option<PathBuf> {

@@ -37,11 +37,15 @@ const LOG_BYTES_MAX: u64 = 64 << 10;
 
 impl Replica {
     fn run_file(&self, suffix: &str) -> PathBuf {
-        self.settings.run.join(format!("guard-{}{suffix}", self.settings.unit))
+        self.settings
+            .run
+            .join(format!("guard-{}{suffix}", self.settings.unit))
     }
 
     pub(crate) fn log_file(&self) -> PathBuf {
-        self.settings.log.join(format!("postgres-{}.log", self.settings.unit))
+        self.settings
+            .log
+            .join(format!("postgres-{}.log", self.settings.unit))
     }
 
     pub(crate) fn current_run(&self) -> Option<GuardedServer> {
@@ -56,7 +60,11 @@ impl Replica {
             (Some(process), Ok(spec)) if !self.state().broken => {
                 let guard = Arc::new(Client::new(&spec.token));
                 tracing::info!(unit = %self.settings.unit, pid = process.pid(), "adopted a guard");
-                *lock(&self.run) = Some(GuardedServer { process, guard, token: spec.token });
+                *lock(&self.run) = Some(GuardedServer {
+                    process,
+                    guard,
+                    token: spec.token,
+                });
                 // Only a restart clears a recovery target, so an interrupted follow must be repeated.
                 if self.state().target_timeline.is_some() {
                     self.update_state(|state| state.upstream = None).await?;
@@ -105,7 +113,9 @@ impl Replica {
 
     /// True if no process of this server exists. Cleans up after an exit.
     pub(crate) async fn is_stopped(&self) -> Result<bool, PostgresError> {
-        let Some(run) = self.current_run() else { return Ok(true) };
+        let Some(run) = self.current_run() else {
+            return Ok(true);
+        };
         if run.process.exited().is_none() {
             return Ok(false);
         }
@@ -132,7 +142,9 @@ impl Replica {
         let exit: Option<guard::Exit> = files::read_json(&record).unwrap_or_default();
         let exit = exit.filter(|exit| exit.token == token)?;
         if exit.lease_expired {
-            *lock(&self.lease_lost) = std::fs::metadata(&record).and_then(|meta| meta.modified()).ok();
+            *lock(&self.lease_lost) = std::fs::metadata(&record)
+                .and_then(|meta| meta.modified())
+                .ok();
         }
         Some(exit)
     }
@@ -155,7 +167,9 @@ impl Replica {
                 let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
             }
             if Instant::now() >= deadline {
-                return Err(PostgresError::Timeout("kill PostgreSQL, which is in uninterruptible sleep"));
+                return Err(PostgresError::Timeout(
+                    "kill PostgreSQL, which is in uninterruptible sleep",
+                ));
             }
             sleep(POLL).await;
         }
@@ -166,7 +180,9 @@ impl Replica {
     /// Returns when it accepts connections, or after three seconds of recovery. If it exits, the error quotes
     /// its log.
     pub async fn start(&self) -> Result<(), PostgresError> {
-        self.start_detached().await.inspect_err(|error| self.record_failure(error))
+        self.start_detached()
+            .await
+            .inspect_err(|error| self.record_failure(error))
     }
 
     async fn start_detached(&self) -> Result<(), PostgresError> {
@@ -175,8 +191,13 @@ impl Replica {
         }
         self.kill_remaining().await?;
         let target = self.recovery_target().await?;
-        let state =
-            State { upstream: None, target_timeline: target, sync_set: None, open: false, ..self.state() };
+        let state = State {
+            upstream: None,
+            target_timeline: target,
+            sync_set: None,
+            open: false,
+            ..self.state()
+        };
         self.update_state(|now| *now = state).await?;
         self.files.write(&self.settings, &self.state())?;
         self.start_configured().await
@@ -186,7 +207,8 @@ impl Replica {
     pub(crate) async fn start_configured(&self) -> Result<(), PostgresError> {
         self.install_certificate()?;
         let (data, installation) = (self.pgdata(), self.settings.installation.clone());
-        self.run_blocking(move |_| prepare_data(&data, &installation)).await?;
+        self.run_blocking(move |_| prepare_data(&data, &installation))
+            .await?;
         self.remove_partial_segments().await?;
         let log = self.log_file();
         let log_from = std::fs::metadata(&log).map_or(0, |meta| meta.size());
@@ -243,7 +265,11 @@ impl Replica {
         let process = Process::start(&Spec {
             name: format!("guard-{}", self.settings.unit),
             program: self.settings.guard.clone(),
-            args: vec!["guard".to_owned(), "--spec".to_owned(), spec_file.display().to_string()],
+            args: vec![
+                "guard".to_owned(),
+                "--spec".to_owned(),
+                spec_file.display().to_string(),
+            ],
             env: self.settings.env.clone(),
             dir: PathBuf::from("/"),
             log: self.log_file(),
@@ -251,7 +277,11 @@ impl Replica {
             ready: None,
             priority: Priority::Critical,
         })?;
-        Ok(GuardedServer { process, guard: Arc::new(Client::new(&token)), token })
+        Ok(GuardedServer {
+            process,
+            guard: Arc::new(Client::new(&token)),
+            token,
+        })
     }
 
     /// Waits for the running server to exit; pends forever if none is running.
@@ -269,23 +299,34 @@ impl Replica {
 
     /// Extends the lease to `until_ms` on `CLOCK_BOOTTIME`.
     pub async fn lease(&self, until_ms: u64) -> Result<(), PostgresError> {
-        let run =
-            self.current_run().ok_or_else(|| PostgresError::State("PostgreSQL is not running".to_owned()))?;
-        let status = run.guard.lease(until_ms).await.map_err(PostgresError::GuardUnreachable)?;
-        status.rejected.map_or(Ok(()), |reason| Err(PostgresError::GuardRejected(reason)))
+        let run = self
+            .current_run()
+            .ok_or_else(|| PostgresError::State("PostgreSQL is not running".to_owned()))?;
+        let status = run
+            .guard
+            .lease(until_ms)
+            .await
+            .map_err(PostgresError::GuardUnreachable)?;
+        status
+            .rejected
+            .map_or(Ok(()), |reason| Err(PostgresError::GuardRejected(reason)))
     }
 
     /// Remaining lease in milliseconds; `None` if the guard holds none or does not respond.
     pub async fn lease_left_ms(&self) -> Option<u64> {
         match self.current_run()?.guard.status().await.ok()?.lease {
-            Lease::Held { remaining_ms: left_ms } => Some(left_ms),
+            Lease::Held {
+                remaining_ms: left_ms,
+            } => Some(left_ms),
             Lease::None | Lease::Expired => None,
         }
     }
 
     /// Immediate shutdown. An unresponsive guard is killed together with PostgreSQL.
     pub async fn stop_now(&self) -> Result<(), PostgresError> {
-        let Some(run) = self.current_run() else { return Ok(()) };
+        let Some(run) = self.current_run() else {
+            return Ok(());
+        };
         let result = run.guard.stop(ShutdownMode::Immediate).await;
         let limit = Duration::from_millis(2 * KILL_AFTER_MS);
         if result.is_err() || timeout(limit, run.process.wait()).await.is_err() {
@@ -302,7 +343,9 @@ impl Replica {
     /// Fast shutdown; commits that wait for the sync set are not acknowledged. Falls back to an immediate
     /// shutdown after `budget`, which leaves a primary unsealed.
     pub async fn stop_gracefully(&self, budget: Duration) -> Result<(), PostgresError> {
-        let Some(run) = self.current_run() else { return Ok(()) };
+        let Some(run) = self.current_run() else {
+            return Ok(());
+        };
         let result = run.guard.stop(ShutdownMode::Fast).await;
         if result.is_err() || timeout(budget, run.process.wait()).await.is_err() {
             tracing::warn!(unit = %self.settings.unit, "fast shutdown failed; using immediate shutdown");
@@ -324,11 +367,26 @@ fn startup_error(log: &Path, from: u64) -> String {
     let text = read().unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
     // Errors in settings and addresses are logged before the generic FATAL line.
-    let words =
-        ["FATAL", "PANIC", "ERROR", "HINT", "DETAIL", "cannot", "could not", "parameter", "syntax error"];
-    let relevant: Vec<&str> =
-        text.lines().filter(|line| words.iter().any(|word| line.contains(word))).collect();
-    if relevant.is_empty() { excerpt(text.as_bytes()) } else { excerpt(relevant.join("\n").as_bytes()) }
+    let words = [
+        "FATAL",
+        "PANIC",
+        "ERROR",
+        "HINT",
+        "DETAIL",
+        "cannot",
+        "could not",
+        "parameter",
+        "syntax error",
+    ];
+    let relevant: Vec<&str> = text
+        .lines()
+        .filter(|line| words.iter().any(|word| line.contains(word)))
+        .collect();
+    if relevant.is_empty() {
+        excerpt(text.as_bytes())
+    } else {
+        excerpt(relevant.join("\n").as_bytes())
+    }
 }
 
 /// Prepares the data directory for a start as a standby.

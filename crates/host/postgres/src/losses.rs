@@ -29,16 +29,32 @@ pub(crate) const UNDECLARED: &str = "the application has no table dujiang_loss_c
 
 impl Replica {
     pub(crate) fn empty_manifest(&self, fork: Lsn, end: Position) -> LossManifest {
-        let (unit, dc, epoch) =
-            (self.settings.unit.clone(), self.settings.dc.clone(), self.state().primary_epoch);
-        LossManifest { unit, dc, epoch, fork, end, transactions: 0, rows: BTreeMap::new(), incomplete: None }
+        let (unit, dc, epoch) = (
+            self.settings.unit.clone(),
+            self.settings.dc.clone(),
+            self.state().primary_epoch,
+        );
+        LossManifest {
+            unit,
+            dc,
+            epoch,
+            fork,
+            end,
+            transactions: 0,
+            rows: BTreeMap::new(),
+            incomplete: None,
+        }
     }
 
     /// Lists what was committed between `fork` and `end`. Errors go into the manifest, so that they cannot keep the
     /// replica from rejoining.
     pub(crate) async fn losses(&self, fork: Lsn, end: Position) -> LossManifest {
         let mut losses = self.empty_manifest(fork, end);
-        losses.incomplete = self.decode(&mut losses).await.err().map(|error| error.chain());
+        losses.incomplete = self
+            .decode(&mut losses)
+            .await
+            .err()
+            .map(|error| error.chain());
         losses
     }
 
@@ -46,13 +62,17 @@ impl Replica {
         let commits = self.commits(losses.fork, losses.end).await?;
         losses.transactions = commits.transactions;
         let session = self.new_session().await?;
-        session.rows("disable constraint exclusion", NO_EXCLUSION).await?;
+        session
+            .rows("disable constraint exclusion", NO_EXCLUSION)
+            .await?;
         for (table, columns) in declared_columns(&session).await? {
             let rows = written_rows(&session, &table, &columns, &commits.ids).await?;
             losses.rows.insert(table, rows);
         }
         if commits.truncated {
-            return Err(PostgresError::State(format!("there are more than {COMMITS_MAX} commits")));
+            return Err(PostgresError::State(format!(
+                "there are more than {COMMITS_MAX} commits"
+            )));
         }
         Ok(())
     }
@@ -60,11 +80,15 @@ impl Replica {
     /// The transactions committed between two positions, on every timeline in between.
     async fn commits(&self, fork: Lsn, end: Position) -> Result<Commits, PostgresError> {
         let pg_wal = self.pg_wal();
-        let history =
-            wal::read_history(&pg_wal, end.timeline).map_err(file_error("read the history in", &pg_wal))?;
+        let history = wal::read_history(&pg_wal, end.timeline)
+            .map_err(file_error("read the history in", &pg_wal))?;
         let mut commits = Commits::default();
         let mut from = fork;
-        for (timeline, until) in history.ancestors.into_iter().chain([(end.timeline, end.flushed)]) {
+        for (timeline, until) in history
+            .ancestors
+            .into_iter()
+            .chain([(end.timeline, end.flushed)])
+        {
             if until > from {
                 let text = self.dump(timeline, from, until).await?;
                 commits.parse(&text);
@@ -77,9 +101,22 @@ impl Replica {
     async fn dump(&self, timeline: u32, from: Lsn, until: Lsn) -> Result<String, PostgresError> {
         let (pg_wal, timeline) = (self.pg_wal().display().to_string(), timeline.to_string());
         let (from, until, max) = (from.to_string(), until.to_string(), COMMITS_MAX.to_string());
-        let args =
-            ["-p", &pg_wal, "-t", &timeline, "-s", &from, "-e", &until, "-r", "Transaction", "-n", &max];
-        self.run_tool("pg_waldump", &args, String::new(), DECODE_TIMEOUT).await
+        let args = [
+            "-p",
+            &pg_wal,
+            "-t",
+            &timeline,
+            "-s",
+            &from,
+            "-e",
+            &until,
+            "-r",
+            "Transaction",
+            "-n",
+            &max,
+        ];
+        self.run_tool("pg_waldump", &args, String::new(), DECODE_TIMEOUT)
+            .await
     }
 }
 
@@ -98,13 +135,17 @@ impl Commits {
         let mut lines = 0;
         for line in text.lines() {
             lines += 1;
-            let Some((head, description)) = line.split_once(", desc: COMMIT") else { continue };
-            let id: Option<u32> =
-                head.split_once("tx:").and_then(|(_, rest)| rest.split(',').next()?.trim().parse().ok());
+            let Some((head, description)) = line.split_once(", desc: COMMIT") else {
+                continue;
+            };
+            let id: Option<u32> = head
+                .split_once("tx:")
+                .and_then(|(_, rest)| rest.split(',').next()?.trim().parse().ok());
             self.transactions += 1;
             self.ids.extend(id);
-            let subtransactions =
-                description.split(';').find_map(|part| part.trim().strip_prefix("subxacts:"));
+            let subtransactions = description
+                .split(';')
+                .find_map(|part| part.trim().strip_prefix("subxacts:"));
             self.ids.extend(
                 subtransactions
                     .unwrap_or_default()
@@ -117,15 +158,26 @@ impl Commits {
 }
 
 /// The declared columns, by table.
-async fn declared_columns(session: &Session) -> Result<BTreeMap<String, Vec<String>>, PostgresError> {
-    if session.rows("find the loss columns", IS_DECLARED).await?.is_empty() {
+async fn declared_columns(
+    session: &Session,
+) -> Result<BTreeMap<String, Vec<String>>, PostgresError> {
+    if session
+        .rows("find the loss columns", IS_DECLARED)
+        .await?
+        .is_empty()
+    {
         return Err(PostgresError::State(UNDECLARED.to_owned()));
     }
-    let query =
-        format!("SELECT relation, column_name FROM public.dujiang_loss_columns LIMIT {COLUMNS_MAX} + 1");
-    let rows = session.application_rows(STATEMENT_TIMEOUT, "read the loss columns", 2, &query).await?;
+    let query = format!(
+        "SELECT relation, column_name FROM public.dujiang_loss_columns LIMIT {COLUMNS_MAX} + 1"
+    );
+    let rows = session
+        .application_rows(STATEMENT_TIMEOUT, "read the loss columns", 2, &query)
+        .await?;
     if !(1..=COLUMNS_MAX).contains(&rows.len()) {
-        return Err(PostgresError::State(format!("dujiang_loss_columns must have 1 to {COLUMNS_MAX} rows")));
+        return Err(PostgresError::State(format!(
+            "dujiang_loss_columns must have 1 to {COLUMNS_MAX} rows"
+        )));
     }
     let mut tables = BTreeMap::<String, Vec<String>>::new();
     for row in rows {
@@ -144,8 +196,13 @@ async fn written_rows(
     columns: &[String],
     ids: &BTreeSet<u32>,
 ) -> Result<Vec<Row>, PostgresError> {
-    let list =
-        |quote: fn(&str) -> String| columns.iter().map(|name| quote(name)).collect::<Vec<_>>().join(", ");
+    let list = |quote: fn(&str) -> String| {
+        columns
+            .iter()
+            .map(|name| quote(name))
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
     let count = format!(
         "SELECT count(*) FROM pg_catalog.pg_class AS r JOIN pg_catalog.pg_attribute ON attrelid = r.oid AND attnum > 0 \
          JOIN pg_catalog.pg_type AS t ON t.oid = atttypid AND t.typnamespace = 'pg_catalog'::regnamespace \
@@ -154,7 +211,8 @@ async fn written_rows(
         list(literal)
     );
     if field(&session.row("validate the loss columns", &count).await?, 0) != Some(columns.len()) {
-        let message = format!("{table} must be a plain table with the columns {columns:?} of built-in types");
+        let message =
+            format!("{table} must be a plain table with the columns {columns:?} of built-in types");
         return Err(PostgresError::State(message));
     }
     if ids.is_empty() {
@@ -162,10 +220,16 @@ async fn written_rows(
     }
     let ids = ids.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
     let (select, table) = (list(identifier), identifier(table));
-    let query = format!("SELECT {select} FROM public.{table} WHERE xmin = ANY ('{{{ids}}}'::xid[])");
-    let rows = session.application_rows(READ_TIMEOUT, "read the lost rows", columns.len(), &query).await?;
+    let query =
+        format!("SELECT {select} FROM public.{table} WHERE xmin = ANY ('{{{ids}}}'::xid[])");
+    let rows = session
+        .application_rows(READ_TIMEOUT, "read the lost rows", columns.len(), &query)
+        .await?;
     let to_map = |row| {
-        (0..).zip(columns).filter_map(|(index, name)| Some((name.clone(), field(row, index)?))).collect()
+        (0..)
+            .zip(columns)
+            .filter_map(|(index, name)| Some((name.clone(), field(row, index)?)))
+            .collect()
     };
     Ok(rows.iter().map(to_map).collect())
 }
@@ -183,6 +247,13 @@ rmgr: Transaction len (rec/tot):     34/    34, tx:        752, lsn: 0/01A2B5C8,
 ";
         let mut commits = Commits::default();
         commits.parse(text);
-        assert_eq!(commits, Commits { transactions: 2, ids: [745, 748, 749, 751].into(), truncated: false });
+        assert_eq!(
+            commits,
+            Commits {
+                transactions: 2,
+                ids: [745, 748, 749, 751].into(),
+                truncated: false
+            }
+        );
     }
 }

@@ -33,14 +33,23 @@ const QUERIES: &[Query] = &[
             ("pg_stat_database_xact_commit", "Transactions committed"),
             ("pg_stat_database_xact_rollback", "Transactions rolled back"),
             ("pg_stat_database_blks_read", "Blocks read from disk"),
-            ("pg_stat_database_blks_hit", "Blocks found in shared buffers"),
+            (
+                "pg_stat_database_blks_hit",
+                "Blocks found in shared buffers",
+            ),
             ("pg_stat_database_tup_returned", "Rows read by scans"),
             ("pg_stat_database_tup_fetched", "Rows fetched"),
             ("pg_stat_database_tup_inserted", "Rows inserted"),
             ("pg_stat_database_tup_updated", "Rows updated"),
             ("pg_stat_database_tup_deleted", "Rows deleted"),
-            ("pg_stat_database_conflicts", "Queries cancelled by recovery conflicts"),
-            ("pg_stat_database_temp_bytes", "Bytes written to temporary files"),
+            (
+                "pg_stat_database_conflicts",
+                "Queries cancelled by recovery conflicts",
+            ),
+            (
+                "pg_stat_database_temp_bytes",
+                "Bytes written to temporary files",
+            ),
             ("pg_stat_database_deadlocks", "Deadlocks"),
         ],
     },
@@ -49,13 +58,19 @@ const QUERIES: &[Query] = &[
         labels: &["datname"],
         metrics: &[
             ("pg_database_size_bytes", "Size on disk"),
-            ("pg_database_frozen_age", "Age of the oldest unfrozen transaction ID; writes stop at 2 billion"),
+            (
+                "pg_database_frozen_age",
+                "Age of the oldest unfrozen transaction ID; writes stop at 2 billion",
+            ),
         ],
     },
     Query {
         sql: "SELECT mode, count(*), count(*) FILTER (WHERE NOT granted) FROM pg_locks WHERE database IS NOT NULL GROUP BY mode",
         labels: &["mode"],
-        metrics: &[("pg_locks_count", "Locks held or waited for"), ("pg_locks_waiting", "Locks waited for")],
+        metrics: &[
+            ("pg_locks_count", "Locks held or waited for"),
+            ("pg_locks_waiting", "Locks waited for"),
+        ],
     },
     Query {
         sql: "SELECT coalesce(state, 'none'), count(*), coalesce(extract(epoch FROM max(clock_timestamp() - xact_start)), 0) \
@@ -63,7 +78,10 @@ const QUERIES: &[Query] = &[
         labels: &["state"],
         metrics: &[
             ("pg_stat_activity_count", "Client sessions by state"),
-            ("pg_stat_activity_max_tx_duration", "Seconds the longest transaction has lasted"),
+            (
+                "pg_stat_activity_max_tx_duration",
+                "Seconds the longest transaction has lasted",
+            ),
         ],
     },
     Query {
@@ -71,9 +89,18 @@ const QUERIES: &[Query] = &[
             coalesce(extract(epoch FROM replay_lag), 0) FROM pg_stat_replication WHERE replay_lsn IS NOT NULL",
         labels: &["standby"],
         metrics: &[
-            ("pg_stat_replication_pg_wal_lsn_diff", "WAL bytes that a standby has not replayed"),
-            ("pg_stat_replication_flush_lag_seconds", "Flush lag of a standby"),
-            ("pg_stat_replication_replay_lag_seconds", "Replay lag of a standby"),
+            (
+                "pg_stat_replication_pg_wal_lsn_diff",
+                "WAL bytes that a standby has not replayed",
+            ),
+            (
+                "pg_stat_replication_flush_lag_seconds",
+                "Flush lag of a standby",
+            ),
+            (
+                "pg_stat_replication_replay_lag_seconds",
+                "Replay lag of a standby",
+            ),
         ],
     },
     Query {
@@ -100,7 +127,10 @@ const QUERIES: &[Query] = &[
             ("pg_stat_user_tables_n_dead_tup", "Dead tuples"),
             ("pg_stat_user_tables_size_bytes", "Size at the last vacuum"),
             ("pg_stat_user_tables_seq_scan", "Sequential scans"),
-            ("pg_stat_user_tables_vacuum_age_seconds", "Time since the last vacuum, if there was one"),
+            (
+                "pg_stat_user_tables_vacuum_age_seconds",
+                "Time since the last vacuum, if there was one",
+            ),
         ],
     },
     // The 20 statements with the highest total time. Their text is normalized and contains no customer data.
@@ -108,7 +138,10 @@ const QUERIES: &[Query] = &[
         sql: STATEMENTS,
         labels: &["queryid", "query"],
         metrics: &[
-            ("pg_stat_statements_calls_total", "Times a statement was run"),
+            (
+                "pg_stat_statements_calls_total",
+                "Times a statement was run",
+            ),
             ("pg_stat_statements_seconds_total", "Total execution time"),
             ("pg_stat_statements_rows_total", "Rows returned or affected"),
         ],
@@ -126,7 +159,10 @@ const HOURLY: &[Query] = &[Query {
     labels: &["relname", "indexrelname"],
     metrics: &[
         ("pg_index_size_bytes", "Size of an index at the last vacuum"),
-        ("pg_index_bloat_bytes", "Estimated index bloat; up to a third of the size is normal"),
+        (
+            "pg_index_bloat_bytes",
+            "Estimated index bloat; up to a third of the size is normal",
+        ),
     ],
 }];
 const HOUR: Duration = Duration::from_secs(3600);
@@ -162,13 +198,23 @@ pub async fn collect_metrics(replicas: &[&Replica]) -> Vec<MetricFamily> {
     let samples = join_all(replicas.iter().map(|replica| replica.samples())).await;
     let mut up = MetricFamily::gauge("pg_up", "1 if the database responded");
     let declared = QUERIES.iter().chain(HOURLY).flat_map(|query| query.metrics);
-    let mut families: Vec<MetricFamily> =
-        declared.map(|(name, help)| MetricFamily::untyped(name, help)).collect();
+    let mut families: Vec<MetricFamily> = declared
+        .map(|(name, help)| MetricFamily::untyped(name, help))
+        .collect();
     for (replica, samples) in replicas.iter().zip(samples) {
-        let common_labels =
-            || vec![("process", "postgres".to_owned()), ("unit", replica.settings.unit.to_string())];
+        let common_labels = || {
+            vec![
+                ("process", "postgres".to_owned()),
+                ("unit", replica.settings.unit.to_string()),
+            ]
+        };
         up.add(common_labels(), f64::from(u8::from(samples.is_some())));
-        for Sample { family, labels, value } in samples.into_iter().flatten() {
+        for Sample {
+            family,
+            labels,
+            value,
+        } in samples.into_iter().flatten()
+        {
             families[family].add([common_labels(), labels].concat(), value);
         }
     }
@@ -202,16 +248,27 @@ impl Replica {
                 open
             } else {
                 let session = self.new_session().await?;
-                session.rows("configure the session", SESSION_SETTINGS).await?;
-                MetricsSession { session, hourly: None }
+                session
+                    .rows("configure the session", SESSION_SETTINGS)
+                    .await?;
+                MetricsSession {
+                    session,
+                    hourly: None,
+                }
             };
         let mut samples = run_queries(&connection.session, QUERIES, 0).await?;
-        let cached = connection.hourly.take().filter(|(queried_at, _)| queried_at.elapsed() < HOUR);
+        let cached = connection
+            .hourly
+            .take()
+            .filter(|(queried_at, _)| queried_at.elapsed() < HOUR);
         let hourly = if let Some(hourly) = cached {
             hourly
         } else {
             let first = QUERIES.iter().map(|query| query.metrics.len()).sum();
-            (Instant::now(), run_queries(&connection.session, HOURLY, first).await?)
+            (
+                Instant::now(),
+                run_queries(&connection.session, HOURLY, first).await?,
+            )
         };
         samples.extend(hourly.1.iter().cloned());
         connection.hourly = Some(hourly);
@@ -239,7 +296,11 @@ async fn run_queries(
             let labels: Labels = query.labels.iter().enumerate().map(label).collect();
             for number in 0..query.metrics.len() {
                 if let Some(value) = field(&row, labels.len() + number) {
-                    samples.push(Sample { family: first + number, labels: labels.clone(), value });
+                    samples.push(Sample {
+                        family: first + number,
+                        labels: labels.clone(),
+                        value,
+                    });
                 }
             }
         }

@@ -20,14 +20,20 @@ pub(crate) struct Monitor {
 
 impl Monitor {
     pub(crate) fn new(flushed: Position) -> Self {
-        Self { detector: Detector::new(flushed), ..Self::default() }
+        Self {
+            detector: Detector::new(flushed),
+            ..Self::default()
+        }
     }
 
     /// Reads the named columns of the observation query.
     pub(crate) fn record_row(&mut self, row: &SimpleQueryRow) {
         let column = |name: &str| row.try_get(name).ok().flatten();
-        self.detector
-            .checksum_failures(column("checksum_failures").and_then(|n| n.parse().ok()).unwrap_or(0));
+        self.detector.checksum_failures(
+            column("checksum_failures")
+                .and_then(|n| n.parse().ok())
+                .unwrap_or(0),
+        );
         self.mode = match (column("replay_paused"), column("replay_delay")) {
             (Some("t"), _) => ReplayMode::Paused,
             (_, Some("0") | None) => ReplayMode::Running,
@@ -37,14 +43,24 @@ impl Monitor {
 
     pub(crate) fn measure_replay(&mut self, process: &Process, now_ms: u64) -> Option<Replay> {
         let waiting = self.waiting.take();
-        let Process::Standby { position, replayed, .. } = process else { return None };
+        let Process::Standby {
+            position, replayed, ..
+        } = process
+        else {
+            return None;
+        };
         let (end, replayed) = (position.unwrap_or_default(), replayed.unwrap_or_default());
         let newest = ends_record(end).then_some((end.flushed, now_ms));
-        self.waiting = waiting.into_iter().chain(newest).find(|(at, _)| *at > replayed);
+        self.waiting = waiting
+            .into_iter()
+            .chain(newest)
+            .find(|(at, _)| *at > replayed);
         Some(Replay {
             mode: self.mode,
             lag_bytes: end.flushed.0.saturating_sub(replayed.0),
-            lag_ms: self.waiting.map_or(0, |(_, since_ms)| now_ms.saturating_sub(since_ms)),
+            lag_ms: self
+                .waiting
+                .map_or(0, |(_, since_ms)| now_ms.saturating_sub(since_ms)),
         })
     }
 }

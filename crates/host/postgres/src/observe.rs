@@ -65,7 +65,9 @@ impl Replica {
     /// Observes the server. The caller fills in a primary's `healthy` and `confirmed`.
     pub async fn observe(&self) -> Result<Process, PostgresError> {
         if self.is_stopped().await? {
-            return Ok(Process::Stopped { sealed: self.sealed().await });
+            return Ok(Process::Stopped {
+                sealed: self.sealed().await,
+            });
         }
         // The state machine learns of a stalled server before the last report would have become stale.
         let limit = Duration::from_millis(self.timing().fresh_ms * 2 / 3);
@@ -77,7 +79,13 @@ impl Replica {
                 self.close_sessions().await;
                 // The server may have just exited.
                 let stopped = self.is_stopped().await?;
-                Ok(if stopped { Process::Stopped { sealed: self.sealed().await } } else { Process::Starting })
+                Ok(if stopped {
+                    Process::Stopped {
+                        sealed: self.sealed().await,
+                    }
+                } else {
+                    Process::Starting
+                })
             }
             Err(_) => {
                 self.close_sessions().await;
@@ -88,13 +96,20 @@ impl Replica {
 
     async fn query_state(&self) -> Result<Process, PostgresError> {
         let session = self.session().await?;
-        let row = session.prepared_row("observe the database", OBSERVE).await?;
+        let row = session
+            .prepared_row("observe the database", OBSERVE)
+            .await?;
         lock(&self.monitor).record_row(&row);
         self.files.drift().has_readers = row.get("has_readers") == Some("t");
         for (index, name) in (8..).zip([SYNC_NAMES, "primary_conninfo", "primary_slot_name"]) {
-            self.files.check_effective(name, field(&row, index).unwrap_or_default());
+            self.files
+                .check_effective(name, field(&row, index).unwrap_or_default());
         }
-        if flag(&row, 0) { self.standby(&row) } else { self.primary(&session, &row).await }
+        if flag(&row, 0) {
+            self.standby(&row)
+        } else {
+            self.primary(&session, &row).await
+        }
     }
 
     fn standby(&self, row: &SimpleQueryRow) -> Result<Process, PostgresError> {
@@ -105,11 +120,18 @@ impl Replica {
         // The end of WAL is known if more was received than replayed. Otherwise more may be on disk until
         // replay becomes idle.
         let idle = wait_event.is_some_and(|event| IDLE.contains(&event.as_str()));
-        let end = if receiving || idle || received > replayed { received.max(replayed) } else { None };
+        let end = if receiving || idle || received > replayed {
+            received.max(replayed)
+        } else {
+            None
+        };
         let position = match end {
             Some(end) => wal::timeline_at(&self.pg_wal(), end)
                 .map_err(super::error::file_error("read WAL in", &self.pg_wal()))?
-                .map(|timeline| Position { timeline, flushed: end }),
+                .map(|timeline| Position {
+                    timeline,
+                    flushed: end,
+                }),
             None => None,
         };
         Ok(Process::Standby {
@@ -121,15 +143,25 @@ impl Replica {
         })
     }
 
-    async fn primary(&self, session: &Session, row: &SimpleQueryRow) -> Result<Process, PostgresError> {
+    async fn primary(
+        &self,
+        session: &Session,
+        row: &SimpleQueryRow,
+    ) -> Result<Process, PostgresError> {
         let state = self.state();
         let name: Option<String> = field(row, 2);
         let timeline = name.and_then(|name| u32::from_str_radix(name.get(..8)?, 16).ok());
-        let position = timeline.zip(field(row, 1)).map(|(timeline, flushed)| Position { timeline, flushed });
+        let position = timeline
+            .zip(field(row, 1))
+            .map(|(timeline, flushed)| Position { timeline, flushed });
         let names: Option<String> = field(row, 8);
-        let applied = state.sync_set.filter(|set| names.as_deref() == Some(sync_names(Some(set)).as_str()));
+        let applied = state
+            .sync_set
+            .filter(|set| names.as_deref() == Some(sync_names(Some(set)).as_str()));
         // Read on primaries only: a standby must remain electable if the fence was dropped.
-        let fence = session.row("read the fence", "SELECT max(epoch) FROM dujiang.fence").await?;
+        let fence = session
+            .row("read the fence", "SELECT max(epoch) FROM dujiang.fence")
+            .await?;
         let epoch = Epoch(field(&fence, 0).unwrap_or_default());
         if state.open && state.primary_epoch != Some(epoch) {
             self.files.drift().record(FENCE, "changed epoch");
@@ -176,13 +208,16 @@ impl Replica {
             priority: Priority::Critical,
         };
         let text = self.settings.installation.run(run).await?;
-        ControlData::parse(&text)
-            .ok_or_else(|| PostgresError::State("cannot parse the output of pg_controldata".to_owned()))
+        ControlData::parse(&text).ok_or_else(|| {
+            PostgresError::State("cannot parse the output of pg_controldata".to_owned())
+        })
     }
 }
 
 /// Standbys connected to a primary.
-pub(crate) async fn standbys(session: &Session) -> Result<BTreeMap<DcId, StandbyReport>, PostgresError> {
+pub(crate) async fn standbys(
+    session: &Session,
+) -> Result<BTreeMap<DcId, StandbyReport>, PostgresError> {
     let rows = session.prepared_rows("list the standbys", STANDBYS).await?;
     let parse = |row: &SimpleQueryRow| {
         let report = StandbyReport {
@@ -208,7 +243,9 @@ pub(crate) struct ControlData {
 impl ControlData {
     fn parse(text: &str) -> Option<Self> {
         let value = |key: &str| {
-            let line = text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(':'))?;
+            let line = text
+                .lines()
+                .find_map(|line| line.strip_prefix(key)?.strip_prefix(':'))?;
             Some(line.trim())
         };
         Some(Self {
@@ -250,7 +287,13 @@ mod tests {
             )
         };
         let sealed = ControlData::parse(&text("shut down")).unwrap();
-        assert_eq!(sealed.sealed(), Some(Position { timeline: 2, flushed: Lsn(0x300_0028) }));
+        assert_eq!(
+            sealed.sealed(),
+            Some(Position {
+                timeline: 2,
+                flushed: Lsn(0x300_0028)
+            })
+        );
         assert_eq!(sealed.timeline(), 3, "the minimum recovery timeline counts");
         let standby = ControlData::parse(&text("shut down in recovery")).unwrap();
         assert_eq!((standby.sealed(), standby.is_clean()), (None, true));

@@ -51,13 +51,19 @@ impl Replica {
     pub(crate) async fn partial_segments(&self) -> Result<Vec<PathBuf>, PostgresError> {
         let pg_wal = self.pg_wal();
         let dir = pg_wal.clone();
-        let compare = move |_: &_| timeline_starts(&dir).map_err(file_error("list the timelines in", &dir));
+        let compare =
+            move |_: &_| timeline_starts(&dir).map_err(file_error("list the timelines in", &dir));
         let mut partial = Vec::new();
         // Files shadowed by a newer timeline are never read. Skipping them keeps starts fast after repeated
         // failovers.
         let mut hidden = BTreeSet::new();
         for start in self.run_blocking(compare).await? {
-            let TimelineStart { timeline, segment_name, ancestors, .. } = &start;
+            let TimelineStart {
+                timeline,
+                segment_name,
+                ancestors,
+                ..
+            } = &start;
             let copy = pg_wal.join(format!("{timeline:08X}{segment_name}"));
             // A timeline without a segment hides nothing.
             if hidden.contains(&(segment_name.clone(), *timeline)) || !copy.exists() {
@@ -66,7 +72,11 @@ impl Replica {
             if self.is_partial(&start).await? {
                 partial.push(copy);
             } else {
-                hidden.extend(ancestors.iter().map(|(ancestor, _)| (segment_name.clone(), *ancestor)));
+                hidden.extend(
+                    ancestors
+                        .iter()
+                        .map(|(ancestor, _)| (segment_name.clone(), *ancestor)),
+                );
             }
         }
         Ok(partial)
@@ -75,13 +85,24 @@ impl Replica {
     /// True if an ancestor's file holds more of the shared WAL.
     async fn is_partial(&self, start: &TimelineStart) -> Result<bool, PostgresError> {
         let (pg_wal, owned) = (self.pg_wal(), start.clone());
-        let compare = move |_: &_| owned.differing(&pg_wal).map_err(file_error("compare WAL in", &pg_wal));
+        let compare = move |_: &_| {
+            owned
+                .differing(&pg_wal)
+                .map_err(file_error("compare WAL in", &pg_wal))
+        };
         let differing = self.run_blocking(compare).await?;
-        let Some((_, until)) = differing.last() else { return Ok(false) };
-        let reached = self.readable_until(start.timeline, start.segment_start, *until).await?;
+        let Some((_, until)) = differing.last() else {
+            return Ok(false);
+        };
+        let reached = self
+            .readable_until(start.timeline, start.segment_start, *until)
+            .await?;
         for (older, switchpoint) in differing {
             if reached < switchpoint
-                && reached < self.readable_until(older, start.segment_start, switchpoint).await?
+                && reached
+                    < self
+                        .readable_until(older, start.segment_start, switchpoint)
+                        .await?
             {
                 return Ok(true);
             }
@@ -90,11 +111,21 @@ impl Replica {
     }
 
     /// Returns `until` if the WAL is readable that far, otherwise the start of the last readable record.
-    async fn readable_until(&self, timeline: u32, from: Lsn, until: Lsn) -> Result<Lsn, PostgresError> {
+    async fn readable_until(
+        &self,
+        timeline: u32,
+        from: Lsn,
+        until: Lsn,
+    ) -> Result<Lsn, PostgresError> {
         let pg_wal = self.pg_wal().display().to_string();
         let (timeline, start, end) = (timeline.to_string(), from.to_string(), until.to_string());
-        let args = ["-q", "-p", &pg_wal, "-t", &timeline, "-s", &start, "-e", &end];
-        match self.run_tool("pg_waldump", &args, String::new(), CHECK_TIMEOUT).await {
+        let args = [
+            "-q", "-p", &pg_wal, "-t", &timeline, "-s", &start, "-e", &end,
+        ];
+        match self
+            .run_tool("pg_waldump", &args, String::new(), CHECK_TIMEOUT)
+            .await
+        {
             Ok(_) => Ok(until),
             Err(PostgresError::Tool { excerpt, .. }) => Ok(last_record(&excerpt).unwrap_or(from)),
             Err(error) => Err(error),
@@ -104,13 +135,22 @@ impl Replica {
 
 /// The last record that `pg_waldump` has read: `error in WAL record at 0/1001F98: invalid record length at ...`
 fn last_record(output: &str) -> Option<Lsn> {
-    output.split_once("error in WAL record at ")?.1.split(':').next()?.trim().parse().ok()
+    output
+        .split_once("error in WAL record at ")?
+        .1
+        .split(':')
+        .next()?
+        .trim()
+        .parse()
+        .ok()
 }
 
 impl TimelineStart {
     /// Where the timeline begins.
     pub(crate) fn switchpoint(&self) -> Lsn {
-        self.ancestors.last().map_or(self.segment_start, |(_, switchpoint)| *switchpoint)
+        self.ancestors
+            .last()
+            .map_or(self.segment_start, |(_, switchpoint)| *switchpoint)
     }
 
     /// The ancestors whose file differs from this timeline's before their switchpoint.
@@ -118,7 +158,11 @@ impl TimelineStart {
         let named = |timeline: u32| pg_wal.join(format!("{timeline:08X}{}", self.segment_name));
         let mut differing = Vec::new();
         for (ancestor, switchpoint) in &self.ancestors {
-            if differ(&named(*ancestor), &named(self.timeline), switchpoint.0 - self.segment_start.0)? {
+            if differ(
+                &named(*ancestor),
+                &named(self.timeline),
+                switchpoint.0 - self.segment_start.0,
+            )? {
                 differing.push((*ancestor, *switchpoint));
             }
         }
@@ -139,13 +183,20 @@ pub(crate) fn timeline_starts(pg_wal: &Path) -> io::Result<Vec<TimelineStart>> {
     let mut starts = Vec::new();
     for timeline in timelines {
         let mut ancestors = wal::read_history(pg_wal, timeline)?.ancestors;
-        let Some((_, last_switchpoint)) = ancestors.last() else { continue };
+        let Some((_, last_switchpoint)) = ancestors.last() else {
+            continue;
+        };
         let (segment_name, at) = (
             wal::segment(*last_switchpoint),
             Lsn(last_switchpoint.0 - last_switchpoint.0 % wal::SEGMENT_BYTES),
         );
         ancestors.retain(|(_, switchpoint)| *switchpoint > at);
-        starts.push(TimelineStart { timeline, segment_name, segment_start: at, ancestors });
+        starts.push(TimelineStart {
+            timeline,
+            segment_name,
+            segment_start: at,
+            ancestors,
+        });
     }
     Ok(starts)
 }
@@ -170,10 +221,12 @@ mod tests {
 
     #[test]
     fn parses_last_record_from_error() {
-        let output =
-            "exit status: 1: pg_waldump: error: error in WAL record at 0/1001F98: invalid magic number 0000";
+        let output = "exit status: 1: pg_waldump: error: error in WAL record at 0/1001F98: invalid magic number 0000";
         assert_eq!(last_record(output), Some(Lsn(0x100_1F98)));
-        assert_eq!(last_record("pg_waldump: error: could not find a valid record after 0/1000000"), None);
+        assert_eq!(
+            last_record("pg_waldump: error: could not find a valid record after 0/1000000"),
+            None
+        );
     }
 
     #[test]
@@ -182,21 +235,37 @@ mod tests {
         let last_switchpoint = Lsn(16 * wal::SEGMENT_BYTES + 100);
         let segment_name = wal::segment(last_switchpoint);
         let write = |timeline: u32, bytes: &[u8]| {
-            fs::write(dir.path().join(format!("{timeline:08X}{segment_name}")), bytes).unwrap();
+            fs::write(
+                dir.path().join(format!("{timeline:08X}{segment_name}")),
+                bytes,
+            )
+            .unwrap();
         };
         let begins = |timeline: u32, ancestors: &str| {
-            fs::write(dir.path().join(format!("{timeline:08X}.history")), ancestors).unwrap();
+            fs::write(
+                dir.path().join(format!("{timeline:08X}.history")),
+                ancestors,
+            )
+            .unwrap();
         };
         let later = Lsn(last_switchpoint.0 + 50);
         begins(2, &format!("1\t{last_switchpoint}\treason\n"));
         begins(3, "# No timeline\n");
-        begins(4, &format!("1\t{last_switchpoint}\treason\n2\t{later}\treason\n"));
+        begins(
+            4,
+            &format!("1\t{last_switchpoint}\treason\n2\t{later}\treason\n"),
+        );
         // A switch at a segment boundary shares no WAL with an ancestor.
         begins(5, &format!("1\t{}\treason\n", Lsn(17 * wal::SEGMENT_BYTES)));
         let found = timeline_starts(dir.path()).unwrap();
-        let [five, four, two] = &found[..] else { panic!("{found:?}") };
+        let [five, four, two] = &found[..] else {
+            panic!("{found:?}")
+        };
         assert_eq!((five.timeline, &five.ancestors[..]), (5, &[][..]));
-        assert_eq!((four.timeline, &four.ancestors[..]), (4, &[(1, last_switchpoint), (2, later)][..]));
+        assert_eq!(
+            (four.timeline, &four.ancestors[..]),
+            (4, &[(1, last_switchpoint), (2, later)][..])
+        );
         assert_eq!(
             (two.timeline, &two.segment_name, two.segment_start),
             (2, &segment_name, Lsn(last_switchpoint.0 - 100))
@@ -212,6 +281,10 @@ mod tests {
         assert_eq!(differing(two), [(1, last_switchpoint)]);
         write(2, &same_up_to(150));
         write(4, &same_up_to(120));
-        assert_eq!(differing(four), [(2, later)], "each ancestor is compared up to its own switchpoint");
+        assert_eq!(
+            differing(four),
+            [(2, later)],
+            "each ancestor is compared up to its own switchpoint"
+        );
     }
 }

@@ -35,31 +35,54 @@ impl Replica {
     ///
     /// The epoch is persisted first, so the replica is never promoted twice under one epoch.
     pub async fn promote(&self, epoch: Epoch, set: &SyncSet) -> Result<(), PostgresError> {
-        let timeline = u32::try_from(epoch.0 + 1)
-            .map_err(|_| PostgresError::State(format!("epoch {epoch} is beyond PostgreSQL's timelines")))?;
+        let timeline = u32::try_from(epoch.0 + 1).map_err(|_| {
+            PostgresError::State(format!("epoch {epoch} is beyond PostgreSQL's timelines"))
+        })?;
         if self.state().primary_epoch >= Some(epoch) {
             return Err(PostgresError::State(format!(
                 "the replica was already promoted under epoch {epoch}"
             )));
         }
-        if self.lease_left_ms().await.is_none_or(|left_ms| left_ms == 0) {
+        if self
+            .lease_left_ms()
+            .await
+            .is_none_or(|left_ms| left_ms == 0)
+        {
             return Err(PostgresError::State("the guard holds no lease".to_owned()));
         }
         let session = self.session().await?;
         // Applied before the promotion, so that no commit skips synchronous replication.
-        let state = State { sync_set: Some(set.clone()), upstream: None, open: false, ..self.state() };
+        let state = State {
+            sync_set: Some(set.clone()),
+            upstream: None,
+            open: false,
+            ..self.state()
+        };
         self.apply_set(&session, &state).await?;
         let pg_wal = self.pg_wal();
-        for placeholder in
-            wal::write_placeholders(&pg_wal, timeline).map_err(file_error("write histories into", &pg_wal))?
+        for placeholder in wal::write_placeholders(&pg_wal, timeline)
+            .map_err(file_error("write histories into", &pg_wal))?
         {
             self.settings.installation.chown(&placeholder)?;
         }
-        self.update_state(move |now| *now = State { primary_epoch: Some(epoch), ..state }).await?;
-        session.row("request the promotion", "SELECT pg_promote(false)").await?;
+        self.update_state(move |now| {
+            *now = State {
+                primary_epoch: Some(epoch),
+                ..state
+            }
+        })
+        .await?;
+        session
+            .row("request the promotion", "SELECT pg_promote(false)")
+            .await?;
         // Includes replay of the remaining WAL, and ends before the controller's deadline.
         let deadline = Instant::now() + Duration::from_millis(self.timing().promote_ms_max * 2 / 3);
-        while flag(&session.row("watch the promotion", "SELECT pg_is_in_recovery()").await?, 0) {
+        while flag(
+            &session
+                .row("watch the promotion", "SELECT pg_is_in_recovery()")
+                .await?,
+            0,
+        ) {
             if Instant::now() >= deadline {
                 return Err(PostgresError::Timeout("promote"));
             }
@@ -69,11 +92,15 @@ impl Replica {
         let name: Option<String> = field(&session.row("read the new timeline", sql).await?, 0);
         if name != Some(format!("{timeline:08X}")) {
             // The fence keeps its old epoch, so the state machine stops this primary.
-            return Err(PostgresError::State(format!("promoted to timeline {name:?} instead of {timeline}")));
+            return Err(PostgresError::State(format!(
+                "promoted to timeline {name:?} instead of {timeline}"
+            )));
         }
         let mut fenced_set = self.fenced_set.lock().await;
         self.repair_schema(&session, epoch, set).await?;
-        session.rows("write the fence", &self.fence_sql(epoch, set)).await?;
+        session
+            .rows("write the fence", &self.fence_sql(epoch, set))
+            .await?;
         *fenced_set = Some(set.clone());
         // The unit's record tracks an interval of an earlier epoch from here on.
         self.files.drift().unverified = None;
@@ -86,21 +113,30 @@ impl Replica {
         let session = self.session().await?;
         let before = self.state().sync_set;
         let expected = set.clone();
-        self.update_state(move |state| state.sync_set = Some(expected)).await?;
+        self.update_state(move |state| state.sync_set = Some(expected))
+            .await?;
         let mut fenced_set = self.fenced_set.lock().await;
         *fenced_set = None;
-        session.rows("allow the sync set", &allow_set_sql(set)).await?;
+        session
+            .rows("allow the sync set", &allow_set_sql(set))
+            .await?;
         self.apply_set(&session, &self.state()).await?;
         let generation = self.files.drift().generation;
-        if (sync_names(before.as_ref()).is_empty() || self.unverified().is_some()) && set.required_acks > 0 {
+        if (sync_names(before.as_ref()).is_empty() || self.unverified().is_some())
+            && set.required_acks > 0
+        {
             // The checkpointer enables synchronous replication, and reloads its settings before each
             // checkpoint.
             let dedicated = self.new_session().await?;
-            dedicated.rows_within(CHECKPOINT_TIMEOUT, "checkpoint", "CHECKPOINT").await?;
+            dedicated
+                .rows_within(CHECKPOINT_TIMEOUT, "checkpoint", "CHECKPOINT")
+                .await?;
         }
         let quorum_changed = before.is_none_or(|before| before.required_acks != set.required_acks);
         self.settle_senders(&session, set, quorum_changed).await?;
-        session.rows("retire earlier sync sets", &retire_other_sets_sql(set)).await?;
+        session
+            .rows("retire earlier sync sets", &retire_other_sets_sql(set))
+            .await?;
         *fenced_set = Some(set.clone());
         drop(fenced_set);
         if set.members.len() < usize::from(set.required_acks) {
@@ -153,14 +189,16 @@ impl Replica {
                 .await?;
         }
         let started = Instant::now();
-        let has_quorum = set.required_acks > 0 && set.members.len() >= usize::from(set.required_acks);
+        let has_quorum =
+            set.required_acks > 0 && set.members.len() >= usize::from(set.required_acks);
         loop {
             let rows = session.rows("list the WAL senders", SENDERS).await?;
             let outdated: Vec<i32> = rows
                 .iter()
                 .filter(|row| {
                     let name: Option<String> = field(row, 1);
-                    let member = name.is_some_and(|name| set.members.iter().any(|dc| dc.as_str() == name));
+                    let member =
+                        name.is_some_and(|name| set.members.iter().any(|dc| dc.as_str() == name));
                     flag(row, 2) != (member && has_quorum)
                 })
                 .filter_map(|row| field(row, 0))
@@ -169,12 +207,17 @@ impl Replica {
                 return Ok(());
             }
             if started.elapsed() > SETTLE_TIMEOUT {
-                return Err(PostgresError::Timeout("apply the sync set to every WAL sender"));
+                return Err(PostgresError::Timeout(
+                    "apply the sync set to every WAL sender",
+                ));
             }
             if started.elapsed() > SENDER_RELOAD_TIMEOUT {
                 for pid in outdated {
                     session
-                        .rows("terminate a WAL sender", &format!("SELECT pg_terminate_backend({pid})"))
+                        .rows(
+                            "terminate a WAL sender",
+                            &format!("SELECT pg_terminate_backend({pid})"),
+                        )
                         .await?;
                 }
             }
@@ -186,8 +229,15 @@ impl Replica {
         if set.required_acks == 0 {
             return Ok(());
         }
-        session.rows("write the confirming commit", "UPDATE dujiang.probe SET written_at = now()").await?;
-        let row = session.row("read the flush LSN", "SELECT pg_current_wal_flush_lsn()").await?;
+        session
+            .rows(
+                "write the confirming commit",
+                "UPDATE dujiang.probe SET written_at = now()",
+            )
+            .await?;
+        let row = session
+            .row("read the flush LSN", "SELECT pg_current_wal_flush_lsn()")
+            .await?;
         let end: Lsn = field(&row, 0)
             .ok_or_else(|| PostgresError::State("the server returned no flush LSN".to_owned()))?;
         let deadline = Instant::now() + CONFIRM_TIMEOUT;
@@ -224,8 +274,12 @@ impl Replica {
             // rule is active.
             match Session::connect(&self.tls, self.settings.address, app, &password, app).await {
                 Ok(_) => return Ok(()),
-                Err(error) if error.sqlstate() == Some(&SqlState::INVALID_PASSWORD) => return Ok(()),
-                Err(error) if error.sqlstate() == Some(&NO_HBA_ENTRY) && Instant::now() < deadline => {
+                Err(error) if error.sqlstate() == Some(&SqlState::INVALID_PASSWORD) => {
+                    return Ok(());
+                }
+                Err(error)
+                    if error.sqlstate() == Some(&NO_HBA_ENTRY) && Instant::now() < deadline =>
+                {
                     sleep(POLL).await;
                 }
                 Err(error) => return Err(error),
@@ -236,7 +290,10 @@ impl Replica {
     /// Runs a checkpoint. A primary that crashes before its first checkpoint cannot be rewound.
     pub async fn checkpoint(&self) -> Result<(), PostgresError> {
         let session = self.new_session().await?;
-        session.rows_within(CHECKPOINT_TIMEOUT, "checkpoint", "CHECKPOINT").await.map(drop)
+        session
+            .rows_within(CHECKPOINT_TIMEOUT, "checkpoint", "CHECKPOINT")
+            .await
+            .map(drop)
     }
 
     /// Commits a write to the local disk, within the `probe_ms_max` of the timing profile.
@@ -248,7 +305,11 @@ impl Replica {
         };
         let limit = Duration::from_millis(self.timing().probe_ms_max);
         session
-            .rows_within(limit, "write to the disk", "UPDATE dujiang.probe SET written_at = now()")
+            .rows_within(
+                limit,
+                "write to the disk",
+                "UPDATE dujiang.probe SET written_at = now()",
+            )
             .await?;
         // A session is reused only after success; a stalled one is dropped.
         *slot = Some(session);

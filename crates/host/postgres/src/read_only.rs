@@ -29,8 +29,9 @@ impl Replica {
     /// side effects for the other roles. `pg_read_all_data` would also cover the password verifiers in `pg_authid`.
     pub(crate) fn read_only_privileges_sql(&self) -> String {
         let app = identifier(self.settings.application.as_str());
-        let by_default =
-            format!("ALTER DEFAULT PRIVILEGES FOR ROLE {app}, {ROLE_DBA}, {ROLE_MAINTENANCE} GRANT");
+        let by_default = format!(
+            "ALTER DEFAULT PRIVILEGES FOR ROLE {app}, {ROLE_DBA}, {ROLE_MAINTENANCE} GRANT"
+        );
 
         format!(
             "{by_default} USAGE ON SCHEMAS TO {ROLE_READ_ONLY};
@@ -46,8 +47,13 @@ impl Replica {
     }
 
     /// Terminates the read-only sessions that delay a writer, a schema change or, on a standby, replay and thus a failover.
-    pub(crate) async fn terminate_interfering_readers(&self, session: &Session) -> Result<(), PostgresError> {
-        let rows = session.prepared_rows("list interfering readers", INTERFERING).await?;
+    pub(crate) async fn terminate_interfering_readers(
+        &self,
+        session: &Session,
+    ) -> Result<(), PostgresError> {
+        let rows = session
+            .prepared_rows("list interfering readers", INTERFERING)
+            .await?;
 
         for pid in rows.iter().filter_map(|row| field::<i32>(row, 0)) {
             tracing::warn!(unit = %self.settings.unit, pid, "terminating a read-only session that interferes with others");

@@ -26,17 +26,30 @@ impl Replica {
     ///
     /// # Errors
     /// If the copy fails, the data directory is unchanged.
-    pub async fn rebuild(&self, from: &Upstream, request: Option<Timestamp>) -> Result<(), PostgresError> {
-        let cause = self.health().damage.unwrap_or_else(|| "requested by an operator".to_owned());
+    pub async fn rebuild(
+        &self,
+        from: &Upstream,
+        request: Option<Timestamp>,
+    ) -> Result<(), PostgresError> {
+        let cause = self
+            .health()
+            .damage
+            .unwrap_or_else(|| "requested by an operator".to_owned());
         let quarantine = self.settings.dir.join("quarantine");
-        let outcome = |error| request.map(|requested_at| RebuildOutcome { requested_at, error });
+        let outcome = |error| {
+            request.map(|requested_at| RebuildOutcome {
+                requested_at,
+                error,
+            })
+        };
         let copy = match self.stop_and_copy(from, &quarantine).await {
             Ok(copy) => copy,
             Err(error) => {
                 // Frees the space taken by the partial copy.
                 self.create_staging_dir().await?;
                 if let Some(failed) = outcome(Some(error.chain())) {
-                    self.update_state(|state| state.rebuilds.last_request = Some(failed)).await?;
+                    self.update_state(|state| state.rebuilds.last_request = Some(failed))
+                        .await?;
                 }
                 // The copy may have failed because the primary is lost, and then an election needs this replica's WAL.
                 if request.is_none()
@@ -48,7 +61,8 @@ impl Replica {
                 return Err(error);
             }
         };
-        let (data, settings, monitor) = (self.pgdata(), self.settings.clone(), self.monitor.clone());
+        let (data, settings, monitor) =
+            (self.pgdata(), self.settings.clone(), self.monitor.clone());
         let succeeded = outcome(None);
         self.run_blocking(move |state_file| {
             if data.exists() {
@@ -68,7 +82,11 @@ impl Replica {
         .await
     }
 
-    async fn stop_and_copy(&self, from: &Upstream, quarantine: &Path) -> Result<PathBuf, PostgresError> {
+    async fn stop_and_copy(
+        &self,
+        from: &Upstream,
+        quarantine: &Path,
+    ) -> Result<PathBuf, PostgresError> {
         let session = self.connect_upstream(from).await?;
         wait_for_promotion(&session).await?;
         self.stop_now().await?;
@@ -83,7 +101,13 @@ impl Replica {
             .await?;
         }
         let copy = self.create_staging_dir().await?;
-        self.base_backup(from, &copy, &["--slot", &slot_name(&self.settings.member)], CLONE_TIMEOUT).await?;
+        self.base_backup(
+            from,
+            &copy,
+            &["--slot", &slot_name(&self.settings.member)],
+            CLONE_TIMEOUT,
+        )
+        .await?;
         Ok(copy)
     }
 }

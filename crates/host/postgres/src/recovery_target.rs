@@ -27,9 +27,12 @@ impl Replica {
     pub(crate) async fn recovery_target(&self) -> Result<Option<u32>, PostgresError> {
         let pg_wal = self.pg_wal();
         let dir = pg_wal.clone();
-        let list = move |_: &_| timeline_starts(&dir).map_err(file_error("list the timelines in", &dir));
+        let list =
+            move |_: &_| timeline_starts(&dir).map_err(file_error("list the timelines in", &dir));
         let starts = self.run_blocking(list).await?;
-        let Some(newest) = starts.first() else { return Ok(None) };
+        let Some(newest) = starts.first() else {
+            return Ok(None);
+        };
         if self.has_wal_of(newest).await? {
             return Ok(None);
         }
@@ -38,7 +41,11 @@ impl Replica {
         if reached >= newest.timeline {
             return Ok(None);
         }
-        for older in starts.iter().skip(1).take_while(|older| older.timeline > reached) {
+        for older in starts
+            .iter()
+            .skip(1)
+            .take_while(|older| older.timeline > reached)
+        {
             if self.has_wal_of(older).await? {
                 return Ok(Some(older.timeline));
             }
@@ -55,7 +62,10 @@ impl Replica {
 
     /// Restarts the standby with the target `latest` if it is pinned or has `abandoned` history files, which
     /// are removed. The upstream supplies any WAL missing from the newest segment.
-    pub(crate) async fn clear_recovery_target(&self, abandoned: &[PathBuf]) -> Result<(), PostgresError> {
+    pub(crate) async fn clear_recovery_target(
+        &self,
+        abandoned: &[PathBuf],
+    ) -> Result<(), PostgresError> {
         let target = self.state().target_timeline;
         if target.is_none() && abandoned.is_empty() {
             return Ok(());
@@ -68,7 +78,8 @@ impl Replica {
         // Placeholders below the removed histories are now obsolete.
         let pg_wal = self.pg_wal();
         wal::remove_trailing_placeholders(&pg_wal).map_err(file_error("clean", &pg_wal))?;
-        self.update_state(|state| state.target_timeline = None).await?;
+        self.update_state(|state| state.target_timeline = None)
+            .await?;
         self.files.write(&self.settings, &self.state())?;
         self.start_configured().await
     }
@@ -76,7 +87,10 @@ impl Replica {
     /// False only if the timeline's first record is certainly absent: a wrong target would hide WAL.
     async fn has_wal_of(&self, start: &TimelineStart) -> Result<bool, PostgresError> {
         let (pg_wal, timeline, at) = (self.pg_wal(), start.timeline, start.switchpoint());
-        if !pg_wal.join(format!("{timeline:08X}{}", wal::segment(at))).exists() {
+        if !pg_wal
+            .join(format!("{timeline:08X}{}", wal::segment(at)))
+            .exists()
+        {
             return Ok(false);
         }
         self.has_record(timeline, at).await
@@ -87,7 +101,10 @@ impl Replica {
         let pg_wal = self.pg_wal().display().to_string();
         let (timeline, at) = (timeline.to_string(), at.to_string());
         let args = ["-q", "-p", &pg_wal, "-t", &timeline, "-s", &at, "-n", "1"];
-        match self.run_tool("pg_waldump", &args, String::new(), CHECK_TIMEOUT).await {
+        match self
+            .run_tool("pg_waldump", &args, String::new(), CHECK_TIMEOUT)
+            .await
+        {
             Err(PostgresError::Tool { excerpt, .. }) => Ok(!excerpt.contains(NO_RECORD)),
             read => read.map(|_| true),
         }
@@ -103,7 +120,10 @@ impl wal::History {
         let mut files = Vec::new();
         for (index, (ancestor, switchpoint)) in self.ancestors.iter().enumerate() {
             if *ancestor == at && wal::segment(*switchpoint) == segment_name {
-                at = self.ancestors.get(index + 1).map_or(self.timeline, |(next, _)| *next);
+                at = self
+                    .ancestors
+                    .get(index + 1)
+                    .map_or(self.timeline, |(next, _)| *next);
                 files.push(format!("{at:08X}{segment_name}"));
             }
         }
@@ -121,15 +141,29 @@ mod tests {
     #[test]
     fn switch_segment_uses_next_timeline() {
         const MB: u64 = wal::SEGMENT_BYTES;
-        let ancestors = vec![(1, Lsn(MB + 10)), (2, Lsn(3 * MB + 20)), (4, Lsn(3 * MB + 30))];
-        let history = wal::History { timeline: 5, ancestors };
+        let ancestors = vec![
+            (1, Lsn(MB + 10)),
+            (2, Lsn(3 * MB + 20)),
+            (4, Lsn(3 * MB + 30)),
+        ];
+        let history = wal::History {
+            timeline: 5,
+            ancestors,
+        };
         let sent = |timeline, end| history.first_segments(timeline, Lsn(end));
         assert_eq!(sent(1, 5), ["000000010000000000000000"]);
         assert_eq!(sent(1, MB + 5), ["000000020000000000000001"]);
         assert_eq!(sent(2, 2 * MB + 5), ["000000020000000000000002"]);
-        assert_eq!(sent(2, 3 * MB + 5), ["000000040000000000000003", "000000050000000000000003"]);
+        assert_eq!(
+            sent(2, 3 * MB + 5),
+            ["000000040000000000000003", "000000050000000000000003"]
+        );
         assert_eq!(sent(4, 3 * MB + 25), ["000000050000000000000003"]);
         assert_eq!(sent(5, 3 * MB + 40), ["000000050000000000000003"]);
-        assert_eq!(sent(5, 4 * MB), ["000000050000000000000003"], "the end is exclusive");
+        assert_eq!(
+            sent(5, 4 * MB),
+            ["000000050000000000000003"],
+            "the end is exclusive"
+        );
     }
 }

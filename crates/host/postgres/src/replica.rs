@@ -58,7 +58,9 @@ impl Replica {
     /// Loads the replica's state, adopts a guarded server, and kills unguarded servers and orphaned tools.
     pub async fn open(settings: Settings) -> Result<Self, PostgresError> {
         std::fs::create_dir_all(&settings.dir).map_err(file_error("create", &settings.dir))?;
-        settings.installation.check_reachable(&settings.dir.join("pgdata"))?;
+        settings
+            .installation
+            .check_reachable(&settings.dir.join("pgdata"))?;
         let state_file = StateFile::read(settings.dir.join(state::FILE))?;
         let replica = Self {
             files: ConfigFiles::new(&settings, &state_file.get()),
@@ -106,14 +108,16 @@ impl Replica {
 
     /// Durably raises the highest epoch that the replica has seen.
     pub async fn persist_epoch(&self, epoch: Epoch) -> Result<(), PostgresError> {
-        self.update_state(move |state| state.epoch_seen = state.epoch_seen.max(epoch)).await
+        self.update_state(move |state| state.epoch_seen = state.epoch_seen.max(epoch))
+            .await
     }
 
     pub(crate) async fn update_state(
         &self,
         change: impl FnOnce(&mut State) + Send + 'static,
     ) -> Result<(), PostgresError> {
-        self.run_blocking(move |state_file| state_file.update(change)).await
+        self.run_blocking(move |state_file| state_file.update(change))
+            .await
     }
 
     /// Runs disk work on a blocking thread, so that a stalled disk does not affect other replicas. Work is
@@ -130,7 +134,11 @@ impl Replica {
         });
         // It only fails if the work panicked, or while the runtime shuts down.
         let result = result.await;
-        result.unwrap_or_else(|error| Err(PostgresError::State(format!("the blocking task failed: {error}"))))
+        result.unwrap_or_else(|error| {
+            Err(PostgresError::State(format!(
+                "the blocking task failed: {error}"
+            )))
+        })
     }
 
     pub(crate) fn pgdata(&self) -> PathBuf {
@@ -154,7 +162,10 @@ impl Replica {
 
     /// Opens a dedicated superuser connection.
     pub(crate) async fn new_session(&self) -> Result<Session, PostgresError> {
-        let password = self.settings.secret.password(&self.settings.unit, ROLE_AGENT);
+        let password = self
+            .settings
+            .secret
+            .password(&self.settings.unit, ROLE_AGENT);
         let database = self.settings.application.as_str();
         let address = self.settings.address;
         match self.settings.listen {
@@ -162,16 +173,36 @@ impl Replica {
                 Session::connect(&self.tls, address, ROLE_AGENT, &password, database).await
             }
             ListenMode::Socket => {
-                Session::connect_unix(&self.pgdata(), address.port(), ROLE_AGENT, &password, database).await
+                Session::connect_unix(
+                    &self.pgdata(),
+                    address.port(),
+                    ROLE_AGENT,
+                    &password,
+                    database,
+                )
+                .await
             }
         }
     }
 
     /// Opens a connection that has the application's privileges and cannot gain others.
     pub(crate) async fn maintenance_session(&self) -> Result<Session, PostgresError> {
-        let Settings { secret, unit, address, application, .. } = &self.settings;
+        let Settings {
+            secret,
+            unit,
+            address,
+            application,
+            ..
+        } = &self.settings;
         let password = secret.password(unit, ROLE_MAINTENANCE);
-        Session::connect(&self.tls, *address, ROLE_MAINTENANCE, &password, application.as_str()).await
+        Session::connect(
+            &self.tls,
+            *address,
+            ROLE_MAINTENANCE,
+            &password,
+            application.as_str(),
+        )
+        .await
     }
 
     /// Drops the cached connections after the server has stopped or stalled.
@@ -189,7 +220,10 @@ impl Replica {
     /// Writes the configuration and requests a reload, which is asynchronous.
     pub(crate) async fn reload(&self, session: &Session) -> Result<(), PostgresError> {
         self.files.write(&self.settings, &self.state())?;
-        session.row("reload the configuration", RELOAD).await.map(drop)
+        session
+            .row("reload the configuration", RELOAD)
+            .await
+            .map(drop)
     }
 }
 

@@ -50,8 +50,13 @@ pub(crate) async fn objects(
             WHERE pronamespace IN (TABLE schemas)
             AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_proc'::regclass AND objid = p.oid AND deptype = 'e')"
     );
-    let rows = session.rows_within(CATALOG_TIMEOUT, "read the schema", &sql).await?;
-    Ok(rows.iter().filter_map(|row| Some((field(row, 0)?, field(row, 1)?))).collect())
+    let rows = session
+        .rows_within(CATALOG_TIMEOUT, "read the schema", &sql)
+        .await?;
+    Ok(rows
+        .iter()
+        .filter_map(|row| Some((field(row, 0)?, field(row, 1)?)))
+        .collect())
 }
 
 impl Replica {
@@ -66,10 +71,21 @@ impl Replica {
     /// The applied migrations and the objects of the application.
     pub async fn schema_state(&self) -> Result<SchemaState, PostgresError> {
         let session = self.maintenance_session().await?;
-        let mut state = SchemaState { objects: objects(&session, false).await?, ..SchemaState::default() };
-        if state.objects.contains_key("relation public.dujiang_migrations") {
-            let rows = session.rows("list the applied migrations", &self.applied_sql()).await?;
-            state.applied = rows.iter().filter_map(|row| Some((field(row, 0)?, field(row, 1)?))).collect();
+        let mut state = SchemaState {
+            objects: objects(&session, false).await?,
+            ..SchemaState::default()
+        };
+        if state
+            .objects
+            .contains_key("relation public.dujiang_migrations")
+        {
+            let rows = session
+                .rows("list the applied migrations", &self.applied_sql())
+                .await?;
+            state.applied = rows
+                .iter()
+                .filter_map(|row| Some((field(row, 0)?, field(row, 1)?)))
+                .collect();
         }
         Ok(state)
     }
@@ -85,7 +101,11 @@ impl Replica {
     ///
     /// # Errors
     /// If a statement fails, or five attempts each wait longer than `lock_timeout_ms` for a lock. Nothing is changed then.
-    pub async fn migrate(&self, migration: &Migration, lock_timeout_ms: u32) -> Result<(), PostgresError> {
+    pub async fn migrate(
+        &self,
+        migration: &Migration,
+        lock_timeout_ms: u32,
+    ) -> Result<(), PostgresError> {
         for _ in 0..LOCK_ATTEMPTS {
             match self.try_migrate(migration, lock_timeout_ms).await {
                 Err(error) if error.sqlstate() == Some(&SqlState::LOCK_NOT_AVAILABLE) => {
@@ -100,15 +120,24 @@ impl Replica {
         )))
     }
 
-    async fn try_migrate(&self, migration: &Migration, lock_timeout_ms: u32) -> Result<(), PostgresError> {
+    async fn try_migrate(
+        &self,
+        migration: &Migration,
+        lock_timeout_ms: u32,
+    ) -> Result<(), PostgresError> {
         let (session, version) = (self.maintenance_session().await?, migration.version);
         let begin = format!(
             "BEGIN; {}; SET LOCAL lock_timeout = {lock_timeout_ms}; {MIGRATIONS_TABLE}",
             self.as_application_sql()
         );
-        session.rows_within(MIGRATION_TIMEOUT, "begin the migration", &begin).await?;
+        session
+            .rows_within(MIGRATION_TIMEOUT, "begin the migration", &begin)
+            .await?;
         if session
-            .exists("find the migration", &format!("{} AND version = {version}", self.applied_sql()))
+            .exists(
+                "find the migration",
+                &format!("{} AND version = {version}", self.applied_sql()),
+            )
             .await?
         {
             // The earlier commit may not have been replicated.
@@ -130,21 +159,32 @@ impl Replica {
                 )
                 .await?;
         } else {
-            self.run_without_transaction(&session, &migration.sql).await?;
-            session.rows_within(MIGRATION_TIMEOUT, "record the migration", &begin).await?;
+            self.run_without_transaction(&session, &migration.sql)
+                .await?;
+            session
+                .rows_within(MIGRATION_TIMEOUT, "record the migration", &begin)
+                .await?;
         }
         let record = format!(
             "INSERT INTO public.dujiang_migrations (component, version, checksum) VALUES ({}, {version}, decode('{}', 'hex'))",
             literal(self.settings.application.as_str()),
             checksum(migration)
         );
-        session.commit_replicated("commit the migration", &record).await
+        session
+            .commit_replicated("commit the migration", &record)
+            .await
     }
 
     /// Leaves the open transaction. An interrupted concurrent build leaves an invalid index, which `IF NOT EXISTS` would accept.
-    async fn run_without_transaction(&self, session: &Session, sql: &str) -> Result<(), PostgresError> {
+    async fn run_without_transaction(
+        &self,
+        session: &Session,
+        sql: &str,
+    ) -> Result<(), PostgresError> {
         let role = self.as_application_sql().replace("SET LOCAL", "SET");
-        session.rows("leave the transaction", &format!("ROLLBACK; {role}")).await?;
+        session
+            .rows("leave the transaction", &format!("ROLLBACK; {role}"))
+            .await?;
         let invalid = "SELECT indexrelid::regclass FROM pg_index JOIN pg_class ON oid = indexrelid
             WHERE NOT indisvalid AND relkind = 'i' AND pg_has_role(relowner, 'USAGE')";
         let rows = session.rows("list invalid indexes", invalid).await?;
@@ -154,8 +194,13 @@ impl Replica {
             .map(|index| format!("DROP INDEX CONCURRENTLY {index}"))
             .collect();
         for statement in drops.iter().map(String::as_str).chain([sql]) {
-            session.rows_within(MIGRATION_TIMEOUT, "apply the migration", statement).await?;
+            session
+                .rows_within(MIGRATION_TIMEOUT, "apply the migration", statement)
+                .await?;
         }
-        session.rows("reset the session", "RESET ROLE; RESET search_path").await.map(drop)
+        session
+            .rows("reset the session", "RESET ROLE; RESET search_path")
+            .await
+            .map(drop)
     }
 }

@@ -93,7 +93,11 @@ impl Tuning {
 
     /// The sizes for a unit.
     pub fn of(spec: &UnitSpec) -> Self {
-        Self { shared_buffers_mb: spec.buffers_mb.into(), wal_keep_mb: 128, slot_keep_mb: 1024 }
+        Self {
+            shared_buffers_mb: spec.buffers_mb.into(),
+            wal_keep_mb: 128,
+            slot_keep_mb: 1024,
+        }
     }
 
     /// PostgreSQL's default of 1/32 of `shared_buffers`, without its cap of one segment. With 1 MiB segments

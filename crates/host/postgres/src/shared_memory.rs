@@ -26,7 +26,12 @@ const SEGMENTS: &str = "/proc/sysvipc/shm";
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 const EXIT_POLL: Duration = Duration::from_millis(5);
 /// Subdirectories of a replica in which a server may have run.
-const DATA_DIRS: [&str; 4] = ["pgdata", "pgdata.new", "test-promotion/pgdata", "test-promotion/pgdata.new"];
+const DATA_DIRS: [&str; 4] = [
+    "pgdata",
+    "pgdata.new",
+    "test-promotion/pgdata",
+    "test-promotion/pgdata.new",
+];
 
 /// A System V segment. IDs are reused, so the key, derived from the directory's inode, is compared too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,8 +47,14 @@ impl Segment {
     }
 
     fn from_lock_file(lock_file: &str) -> Option<Self> {
-        let mut numbers = lock_file.lines().nth(SEGMENT_LINE)?.split_ascii_whitespace();
-        Some(Self { key: numbers.next()?.parse().ok()?, id: numbers.next()?.parse().ok()? })
+        let mut numbers = lock_file
+            .lines()
+            .nth(SEGMENT_LINE)?
+            .split_ascii_whitespace();
+        Some(Self {
+            key: numbers.next()?.parse().ok()?,
+            id: numbers.next()?.parse().ok()?,
+        })
     }
 
     /// The number of attached processes; `None` if the segment does not exist.
@@ -58,7 +69,11 @@ impl Segment {
             // The key is shown with a sign.
             let key = column.first()?.parse::<i32>().ok()?.cast_unsigned();
             let id: u32 = column.get(1)?.parse().ok()?;
-            if (key, id) == (self.key, self.id) { column.get(6)?.parse().ok() } else { None }
+            if (key, id) == (self.key, self.id) {
+                column.get(6)?.parse().ok()
+            } else {
+                None
+            }
         })
     }
 }
@@ -66,10 +81,14 @@ impl Segment {
 /// Releases a killed server's memory before its data directory is deleted. Blocks on the disk. A failure
 /// leaks a few kilobytes and is only logged.
 pub fn release(installation: &Installation, pgdata: &Path) {
-    let Some(segment) = Segment::of(pgdata) else { return };
+    let Some(segment) = Segment::of(pgdata) else {
+        return;
+    };
     let released = match segment.attachments() {
         Ok(None) => return,
-        Ok(Some(0)) => run_cleanup_server(installation, pgdata).and_then(|()| segment.attachments()),
+        Ok(Some(0)) => {
+            run_cleanup_server(installation, pgdata).and_then(|()| segment.attachments())
+        }
         other => other,
     };
     let cause = match released {
@@ -92,12 +111,18 @@ fn run_cleanup_server(installation: &Installation, pgdata: &Path) -> io::Result<
     files::remove_file(&pgdata.join(LOCK_FILE))?;
     let mut command = Command::new(installation.path("postgres"));
     command.arg("-D").arg(pgdata).current_dir("/");
-    for setting in
-        ["config_file=/dev/null", "listen_addresses=", "unix_socket_directories=", "shared_buffers=128kB"]
-    {
+    for setting in [
+        "config_file=/dev/null",
+        "listen_addresses=",
+        "unix_socket_directories=",
+        "shared_buffers=128kB",
+    ] {
         command.args(["-c", setting]);
     }
-    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null());
     installation.set_user(&mut command);
     let mut server = command.spawn()?;
     let deadline = Instant::now() + EXIT_TIMEOUT;
@@ -105,7 +130,10 @@ fn run_cleanup_server(installation: &Installation, pgdata: &Path) -> io::Result<
         if Instant::now() >= deadline {
             server.kill()?;
             server.wait()?;
-            return Err(io::Error::new(io::ErrorKind::TimedOut, "the cleanup server did not exit"));
+            return Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                "the cleanup server did not exit",
+            ));
         }
         sleep(EXIT_POLL);
     }
@@ -116,7 +144,8 @@ fn run_cleanup_server(installation: &Installation, pgdata: &Path) -> io::Result<
 mod tests {
     use super::*;
 
-    const LOCK: &str = "4711\n/data\n1700000000\n5401\n\n127.0.11.1\n 10249631   2719939\nready   \n";
+    const LOCK: &str =
+        "4711\n/data\n1700000000\n5401\n\n127.0.11.1\n 10249631   2719939\nready   \n";
     const LIST: &str = "       key      shmid perms                  size  cpid  lpid nattch   uid
   10249631    2719939   600                    56  4711  4712      6   105
   10249631    2719940   600                    56  4711  4712      0   105
@@ -126,11 +155,43 @@ mod tests {
     #[test]
     fn matches_segment_by_key_and_id() {
         let segment = Segment::from_lock_file(LOCK).unwrap();
-        assert_eq!(segment, Segment { key: 10_249_631, id: 2_719_939 });
+        assert_eq!(
+            segment,
+            Segment {
+                key: 10_249_631,
+                id: 2_719_939
+            }
+        );
         assert_eq!(segment.users_in(LIST), Some(6));
-        assert_eq!(Segment { key: 10_249_632, ..segment }.users_in(LIST), None, "the ID was reused");
-        assert_eq!(Segment { id: 2_719_940, ..segment }.users_in(LIST), Some(0));
-        assert_eq!(Segment { key: u32::MAX, id: 7 }.users_in(LIST), Some(1));
-        assert_eq!(Segment::from_lock_file("4711\n/data\n"), None, "no segment was created");
+        assert_eq!(
+            Segment {
+                key: 10_249_632,
+                ..segment
+            }
+            .users_in(LIST),
+            None,
+            "the ID was reused"
+        );
+        assert_eq!(
+            Segment {
+                id: 2_719_940,
+                ..segment
+            }
+            .users_in(LIST),
+            Some(0)
+        );
+        assert_eq!(
+            Segment {
+                key: u32::MAX,
+                id: 7
+            }
+            .users_in(LIST),
+            Some(1)
+        );
+        assert_eq!(
+            Segment::from_lock_file("4711\n/data\n"),
+            None,
+            "no segment was created"
+        );
     }
 }

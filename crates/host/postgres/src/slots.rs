@@ -25,13 +25,23 @@ const CLEANUP_PAUSE_FACTOR: u32 = 1;
 impl Replica {
     /// Makes the fence admit the slots of the unit's record, unless it has seen a later one. After a split, the
     /// application's hook runs first. While the fence admits no slot, no role that can write may log in.
-    pub async fn apply_slots(&self, unit: &Unit, hooks: Option<&SplitHooks>) -> Result<(), PostgresError> {
-        let (Some((generation, slots)), Some(ownership)) = (unit.fenced_slots(), &unit.status.ownership)
+    pub async fn apply_slots(
+        &self,
+        unit: &Unit,
+        hooks: Option<&SplitHooks>,
+    ) -> Result<(), PostgresError> {
+        let (Some((generation, slots)), Some(ownership)) =
+            (unit.fenced_slots(), &unit.status.ownership)
         else {
             return Ok(());
         };
-        let (shared, splits, slots) = (self.session().await?, ownership.splits, literal(&multirange(slots)));
-        let state = format!("SELECT generation >= {generation}, splits < {splits} FROM dujiang.slots");
+        let (shared, splits, slots) = (
+            self.session().await?,
+            ownership.splits,
+            literal(&multirange(slots)),
+        );
+        let state =
+            format!("SELECT generation >= {generation}, splits < {splits} FROM dujiang.slots");
         let row = shared.rows("read the fence's slots", &state).await?.pop();
         match row.map(|row| (flag(&row, 0), flag(&row, 1))) {
             Some((true, _)) => return Ok(()),
@@ -42,7 +52,8 @@ impl Replica {
                 );
                 if !session.rows("record the split", &claim).await?.is_empty() {
                     let lost = format!("(SELECT owned - {slots} FROM dujiang.slots)");
-                    self.prepare_split(&session, hooks, &format!("{slots}, {lost}, false")).await?;
+                    self.prepare_split(&session, hooks, &format!("{slots}, {lost}, false"))
+                        .await?;
                 }
                 session.rows("commit the split", "COMMIT").await?;
             }
@@ -56,7 +67,10 @@ impl Replica {
             self.login_sql()
         );
         // The commit is local, so that a missing standby cannot keep the fence closed. `seal` proves its replication.
-        shared.rows("write the fence's slots", &update).await.map(drop)
+        shared
+            .rows("write the fence's slots", &update)
+            .await
+            .map(drop)
     }
 
     /// Ends every session that could write, and proves that the closed fence is replicated. No commit of the application
@@ -65,22 +79,40 @@ impl Replica {
         if self.settings.has_sidecars {
             self.wait_for_sidecars(SIDECAR_TIMEOUT).await;
         }
-        let (session, deadline) = (self.new_session().await?, Instant::now() + TERMINATION_TIMEOUT);
+        let (session, deadline) = (
+            self.new_session().await?,
+            Instant::now() + TERMINATION_TIMEOUT,
+        );
         if !session
-            .exists("read the fence's slots", "SELECT FROM dujiang.slots WHERE isempty(admitted)")
+            .exists(
+                "read the fence's slots",
+                "SELECT FROM dujiang.slots WHERE isempty(admitted)",
+            )
             .await?
         {
-            return Err(PostgresError::State("the fence is open; the handover was cancelled".to_owned()));
+            return Err(PostgresError::State(
+                "the fence is open; the handover was cancelled".to_owned(),
+            ));
         }
         session
-            .commit_replicated("replicate the fence", "UPDATE dujiang.probe SET written_at = now()")
+            .commit_replicated(
+                "replicate the fence",
+                "UPDATE dujiang.probe SET written_at = now()",
+            )
             .await?;
         let roles = self.writer_roles().map(literal).join(", ");
-        let terminate =
-            format!("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename IN ({roles})");
-        while !session.rows("terminate the application's sessions", &terminate).await?.is_empty() {
+        let terminate = format!(
+            "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename IN ({roles})"
+        );
+        while !session
+            .rows("terminate the application's sessions", &terminate)
+            .await?
+            .is_empty()
+        {
             if Instant::now() >= deadline {
-                return Err(PostgresError::Timeout("terminate the application's sessions"));
+                return Err(PostgresError::Timeout(
+                    "terminate the application's sessions",
+                ));
             }
             sleep(POLL).await;
         }
@@ -95,7 +127,8 @@ impl Replica {
         slots: &[Vec<SlotRange>; 2],
     ) -> Result<(), PostgresError> {
         let [kept, lost] = slots.each_ref().map(|slots| literal(&multirange(slots)));
-        self.prepare_split(session, hooks, &format!("{kept}, {lost}, true")).await
+        self.prepare_split(session, hooks, &format!("{kept}, {lost}, true"))
+            .await
     }
 
     async fn prepare_split(
@@ -109,16 +142,25 @@ impl Replica {
             self.as_application_sql(),
             require(hooks)?.prepare
         );
-        session.rows_within(HOOK_TIMEOUT, "run the application's split hook", &call).await.map(drop)
+        session
+            .rows_within(HOOK_TIMEOUT, "run the application's split hook", &call)
+            .await
+            .map(drop)
     }
 
     /// Calls the `cleanup` hook, each time in its own transaction, until it returns false.
     pub async fn clean_up_split(&self, hooks: Option<&SplitHooks>) -> Result<(), PostgresError> {
         let session = self.maintenance_session().await?;
-        let call = format!("BEGIN; {}; SELECT {}()", self.as_application_sql(), require(hooks)?.cleanup);
+        let call = format!(
+            "BEGIN; {}; SELECT {}()",
+            self.as_application_sql(),
+            require(hooks)?.cleanup
+        );
         loop {
             let started = Instant::now();
-            let rows = session.rows_within(HOOK_TIMEOUT, "run the application's cleanup hook", &call).await?;
+            let rows = session
+                .rows_within(HOOK_TIMEOUT, "run the application's cleanup hook", &call)
+                .await?;
             session
                 .commit_replicated(
                     "commit the cleanup",

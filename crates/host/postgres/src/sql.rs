@@ -58,16 +58,29 @@ impl Session {
         database: &str,
     ) -> Result<Self, PostgresError> {
         let mut config = config(role, password, database);
-        config.host(address.ip().to_string()).port(address.port()).connect_timeout(CONNECT_TIMEOUT);
-        let connect = timeout(CONNECT_TIMEOUT, dujiang_pki::postgres::connect(&config, tls)).await;
+        config
+            .host(address.ip().to_string())
+            .port(address.port())
+            .connect_timeout(CONNECT_TIMEOUT);
+        let connect = timeout(
+            CONNECT_TIMEOUT,
+            dujiang_pki::postgres::connect(&config, tls),
+        )
+        .await;
         let (client, connection) = connect
             .map_err(|_| PostgresError::Timeout("connect to the database"))?
-            .map_err(|source| PostgresError::Sql { operation: "connect to the database", source })?;
+            .map_err(|source| PostgresError::Sql {
+                operation: "connect to the database",
+                source,
+            })?;
         tokio::spawn(async move {
             // Errors surface through the client.
             let _ = connection.await;
         });
-        Ok(Self { client, prepared: Mutex::default() })
+        Ok(Self {
+            client,
+            prepared: Mutex::default(),
+        })
     }
 
     /// Connects through the Unix domain socket in the private data directory, with password authentication.
@@ -82,9 +95,16 @@ impl Session {
         let dir_fd = File::open(dir).map_err(file_error("open", dir))?;
         let path = format!("/proc/self/fd/{}/.s.PGSQL.{port}", dir_fd.as_raw_fd());
         let connect = async {
-            let stream = UnixStream::connect(&path).await.map_err(file_error("reach the socket in", dir))?;
-            let connected = config(role, password, database).connect_raw(stream, NoTls).await;
-            connected.map_err(|source| PostgresError::Sql { operation: "connect to the database", source })
+            let stream = UnixStream::connect(&path)
+                .await
+                .map_err(file_error("reach the socket in", dir))?;
+            let connected = config(role, password, database)
+                .connect_raw(stream, NoTls)
+                .await;
+            connected.map_err(|source| PostgresError::Sql {
+                operation: "connect to the database",
+                source,
+            })
         };
         let connected = timeout(CONNECT_TIMEOUT, connect).await;
         let (client, connection) =
@@ -93,7 +113,10 @@ impl Session {
             // Errors surface through the client.
             let _ = connection.await;
         });
-        Ok(Self { client, prepared: Mutex::default() })
+        Ok(Self {
+            client,
+            prepared: Mutex::default(),
+        })
     }
 
     /// True if the connection is gone.
@@ -140,7 +163,9 @@ impl Session {
         let sql = format!(
             "BEGIN; SET LOCAL synchronous_commit = on; {sql}; SELECT dujiang.before_commit(); COMMIT; SELECT dujiang.after_commit()"
         );
-        self.rows_within(COMMIT_TIMEOUT, operation, &sql).await.map(drop)
+        self.rows_within(COMMIT_TIMEOUT, operation, &sql)
+            .await
+            .map(drop)
     }
 
     /// The first column of a query's rows, without nulls.
@@ -158,8 +183,17 @@ impl Session {
     }
 
     /// Whether a query returns a row.
-    pub(crate) async fn exists(&self, operation: &'static str, query: &str) -> Result<bool, PostgresError> {
-        Ok(flag(&self.row(operation, &format!("SELECT EXISTS ({query})")).await?, 0))
+    pub(crate) async fn exists(
+        &self,
+        operation: &'static str,
+        query: &str,
+    ) -> Result<bool, PostgresError> {
+        Ok(flag(
+            &self
+                .row(operation, &format!("SELECT EXISTS ({query})"))
+                .await?,
+            0,
+        ))
     }
 
     /// Runs a query of `columns` columns on the application's tables, with the application's privileges only.
@@ -174,9 +208,17 @@ impl Session {
         columns: usize,
         query: &str,
     ) -> Result<Vec<SimpleQueryRow>, PostgresError> {
-        let list =
-            |suffix: &str| (0..columns).map(|n| format!("c{n}{suffix}")).collect::<Vec<_>>().join(", ");
-        let as_text = literal(&format!("SELECT {} FROM ({query}) AS q ({})", list("::text"), list("")));
+        let list = |suffix: &str| {
+            (0..columns)
+                .map(|n| format!("c{n}{suffix}"))
+                .collect::<Vec<_>>()
+                .join(", ")
+        };
+        let as_text = literal(&format!(
+            "SELECT {} FROM ({query}) AS q ({})",
+            list("::text"),
+            list("")
+        ));
         let sql = format!(
             "BEGIN READ ONLY; SET LOCAL statement_timeout = {}; \
              SELECT * FROM dujiang.read_unprivileged({as_text}) AS r ({}); ROLLBACK; \
@@ -197,7 +239,9 @@ impl Session {
         let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(query);
         if !lock(&self.prepared).contains(&hash) {
             // A concurrent or cancelled call may have prepared it already.
-            if let Err(error) = self.rows(operation, &format!("PREPARE q{hash:x} AS {query}")).await
+            if let Err(error) = self
+                .rows(operation, &format!("PREPARE q{hash:x} AS {query}"))
+                .await
                 && error.sqlstate() != Some(&SqlState::DUPLICATE_PSTATEMENT)
             {
                 return Err(error);
@@ -226,13 +270,22 @@ impl Session {
     }
 }
 
-fn only_row(operation: &str, mut rows: Vec<SimpleQueryRow>) -> Result<SimpleQueryRow, PostgresError> {
-    rows.pop().ok_or_else(|| PostgresError::State(format!("cannot {operation}: the query returned no row")))
+fn only_row(
+    operation: &str,
+    mut rows: Vec<SimpleQueryRow>,
+) -> Result<SimpleQueryRow, PostgresError> {
+    rows.pop().ok_or_else(|| {
+        PostgresError::State(format!("cannot {operation}: the query returned no row"))
+    })
 }
 
 fn config(role: &str, password: &str, database: &str) -> Config {
     let mut config = Config::new();
-    config.user(role).password(password).dbname(database).application_name("dujiang-agent");
+    config
+        .user(role)
+        .password(password)
+        .dbname(database)
+        .application_name("dujiang-agent");
     config.options(OPTIONS);
     config
 }

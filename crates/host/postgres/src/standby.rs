@@ -51,7 +51,8 @@ impl Replica {
         let (compatibility, abandoned) = self.compare(upstream).await?;
         if compatibility == WalCompatibility::Compatible {
             let source = upstream.clone();
-            self.update_state(move |state| state.upstream = Some(source)).await?;
+            self.update_state(move |state| state.upstream = Some(source))
+                .await?;
             self.clear_recovery_target(&abandoned).await?;
             let session = self.session().await?;
             self.reload(&session).await?;
@@ -65,9 +66,14 @@ impl Replica {
 
     /// Rechecks a standby that is not streaming, and completes a follow that was interrupted before its
     /// reload.
-    pub async fn resume_following(&self, upstream: &Upstream) -> Result<WalCompatibility, PostgresError> {
+    pub async fn resume_following(
+        &self,
+        upstream: &Upstream,
+    ) -> Result<WalCompatibility, PostgresError> {
         let (compatibility, abandoned) = self.compare(upstream).await?;
-        if compatibility == WalCompatibility::Compatible && self.state().upstream.as_ref() == Some(upstream) {
+        if compatibility == WalCompatibility::Compatible
+            && self.state().upstream.as_ref() == Some(upstream)
+        {
             self.clear_recovery_target(&abandoned).await?;
             let session = self.session().await?;
             self.reload(&session).await?;
@@ -76,15 +82,29 @@ impl Replica {
     }
 
     /// Compares the local WAL with that of `upstream`, and ensures a replication slot there.
-    pub async fn check_upstream(&self, upstream: &Upstream) -> Result<WalCompatibility, PostgresError> {
-        self.compare(upstream).await.map(|(compatibility, _)| compatibility)
+    pub async fn check_upstream(
+        &self,
+        upstream: &Upstream,
+    ) -> Result<WalCompatibility, PostgresError> {
+        self.compare(upstream)
+            .await
+            .map(|(compatibility, _)| compatibility)
     }
 
     /// Like [`Self::check_upstream`], and also returns the history files of abandoned timelines.
-    async fn compare(&self, upstream: &Upstream) -> Result<(WalCompatibility, Vec<PathBuf>), PostgresError> {
+    async fn compare(
+        &self,
+        upstream: &Upstream,
+    ) -> Result<(WalCompatibility, Vec<PathBuf>), PostgresError> {
         let none = Vec::new;
-        let Process::Standby { position: Some(local), .. } = self.observe().await? else {
-            return Err(PostgresError::State("the end of the local WAL is not known yet".to_owned()));
+        let Process::Standby {
+            position: Some(local),
+            ..
+        } = self.observe().await?
+        else {
+            return Err(PostgresError::State(
+                "the end of the local WAL is not known yet".to_owned(),
+            ));
         };
         let session = self.connect_upstream(upstream).await?;
         let history = upstream_history(&session).await?;
@@ -105,20 +125,45 @@ impl Replica {
         }
         let sent = history.first_segments(local.timeline, local.flushed);
         let names: Vec<String> = sent.iter().map(|name| literal(name)).collect();
-        let query = format!("SELECT count(*) FROM pg_ls_waldir() WHERE name IN ({})", names.join(", "));
-        let found: Option<usize> = field(&session.row("find the next WAL segments", &query).await?, 0);
+        let query = format!(
+            "SELECT count(*) FROM pg_ls_waldir() WHERE name IN ({})",
+            names.join(", ")
+        );
+        let found: Option<usize> =
+            field(&session.row("find the next WAL segments", &query).await?, 0);
         if found != Some(sent.len()) {
             return Ok((WalCompatibility::NeedsClone, none()));
         }
         let abandoned = wal::abandoned_histories(&pg_wal, local.timeline, &history);
-        Ok((WalCompatibility::Compatible, abandoned.map_err(file_error("list the timelines in", &pg_wal))?))
+        Ok((
+            WalCompatibility::Compatible,
+            abandoned.map_err(file_error("list the timelines in", &pg_wal))?,
+        ))
     }
 
-    pub(crate) async fn connect_upstream(&self, upstream: &Upstream) -> Result<Session, PostgresError> {
-        let password = self.settings.secret.password(&self.settings.unit, ROLE_REPLICATION);
-        let as_database = || Tls::new(&Identity::from_file(&self.settings.database_identity)?, &upstream.dc);
+    pub(crate) async fn connect_upstream(
+        &self,
+        upstream: &Upstream,
+    ) -> Result<Session, PostgresError> {
+        let password = self
+            .settings
+            .secret
+            .password(&self.settings.unit, ROLE_REPLICATION);
+        let as_database = || {
+            Tls::new(
+                &Identity::from_file(&self.settings.database_identity)?,
+                &upstream.dc,
+            )
+        };
         let tls = as_database().map_err(PostgresError::Identity)?;
-        Session::connect(&tls, upstream.address, ROLE_REPLICATION, &password, "postgres").await
+        Session::connect(
+            &tls,
+            upstream.address,
+            ROLE_REPLICATION,
+            &password,
+            "postgres",
+        )
+        .await
     }
 
     /// The LSN at which the local WAL diverges from the upstream's, if it does.
@@ -143,10 +188,18 @@ impl Replica {
     ) -> Result<Position, PostgresError> {
         match history.switchpoint(local.timeline) {
             Some(switchpoint)
-                if switchpoint < local.flushed && self.recovers_torn_record(local.flushed).await? =>
+                if switchpoint < local.flushed
+                    && self.recovers_torn_record(local.flushed).await? =>
             {
                 let torn = !self.has_record(local.timeline, switchpoint).await?;
-                Ok(if torn { Position { flushed: switchpoint, ..local } } else { local })
+                Ok(if torn {
+                    Position {
+                        flushed: switchpoint,
+                        ..local
+                    }
+                } else {
+                    local
+                })
             }
             _ => Ok(local),
         }
@@ -161,15 +214,26 @@ impl Replica {
             return Ok(false);
         }
         let version = self.settings.installation.version().await?;
-        let mut numbers = version.split('.').map(|number| number.parse::<u32>().unwrap_or_default());
-        let (major, minor) = (numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default());
-        Ok(TORN_RECORD_FIX.iter().all(|(fixed_major, since)| major != *fixed_major || minor >= *since))
+        let mut numbers = version
+            .split('.')
+            .map(|number| number.parse::<u32>().unwrap_or_default());
+        let (major, minor) = (
+            numbers.next().unwrap_or_default(),
+            numbers.next().unwrap_or_default(),
+        );
+        Ok(TORN_RECORD_FIX
+            .iter()
+            .all(|(fixed_major, since)| major != *fixed_major || minor >= *since))
     }
 
-    fn divergence_point(&self, history: &History, local: Position) -> Result<Option<Lsn>, PostgresError> {
+    fn divergence_point(
+        &self,
+        history: &History,
+        local: Position,
+    ) -> Result<Option<Lsn>, PostgresError> {
         let pg_wal = self.pg_wal();
-        let local_history =
-            wal::read_history(&pg_wal, local.timeline).map_err(file_error("read the history in", &pg_wal))?;
+        let local_history = wal::read_history(&pg_wal, local.timeline)
+            .map_err(file_error("read the history in", &pg_wal))?;
         Ok(history.fork(local, &local_history))
     }
 
@@ -188,7 +252,10 @@ impl Replica {
             upstream.rows("drop the lost slot", &drop).await?;
         }
         if lost || found.is_empty() {
-            let create = format!("SELECT pg_create_physical_replication_slot({}, true)", literal(&name));
+            let create = format!(
+                "SELECT pg_create_physical_replication_slot({}, true)",
+                literal(&name)
+            );
             upstream.rows("create the slot", &create).await?;
         }
         Ok(!lost)
@@ -220,8 +287,12 @@ impl Replica {
         let deadline = Instant::now() + DETACH_TIMEOUT;
         let receivers = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walreceiver'";
         loop {
-            let rows = session.prepared_rows("find the receiver", receivers).await?;
-            let Some(row) = rows.first() else { return Ok(()) };
+            let rows = session
+                .prepared_rows("find the receiver", receivers)
+                .await?;
+            let Some(row) = rows.first() else {
+                return Ok(());
+            };
             // Signalled directly, because the startup process may be busy with replay.
             if let Some(pid) = field::<i32>(row, 0) {
                 let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
@@ -239,7 +310,12 @@ impl Replica {
 /// Active slots are skipped: a standby that has not learned of the new home reconnects within 100 ms. They
 /// are dropped at the next follow, and `max_slot_wal_keep_size` bounds them until then.
 async fn drop_old_slots(session: &Session) -> Result<(), PostgresError> {
-    let rows = session.rows("list old slots", "SELECT slot_name FROM pg_replication_slots").await?;
+    let rows = session
+        .rows(
+            "list old slots",
+            "SELECT slot_name FROM pg_replication_slots",
+        )
+        .await?;
     for name in rows.iter().filter_map(|row| field::<String>(row, 0)) {
         let drop = format!("SELECT pg_drop_replication_slot({})", literal(&name));
         match session.rows("drop an old slot", &drop).await {
@@ -261,23 +337,40 @@ async fn upstream_history(upstream: &Session) -> Result<History, PostgresError> 
     let sql = "SELECT pg_walfile_name(pg_current_wal_flush_lsn())";
     let name: Option<String> = field(&upstream.row("read the upstream's timeline", sql).await?, 0);
     let unreadable = || PostgresError::State("the upstream's timeline cannot be read".to_owned());
-    let timeline =
-        name.and_then(|name| u32::from_str_radix(name.get(..8)?, 16).ok()).ok_or_else(unreadable)?;
+    let timeline = name
+        .and_then(|name| u32::from_str_radix(name.get(..8)?, 16).ok())
+        .ok_or_else(unreadable)?;
     if timeline == 1 {
-        return Ok(History { timeline, ancestors: Vec::new() });
+        return Ok(History {
+            timeline,
+            ancestors: Vec::new(),
+        });
     }
-    let read = format!("SELECT convert_from(pg_read_binary_file('pg_wal/{timeline:08X}.history'), 'UTF8')");
+    let read = format!(
+        "SELECT convert_from(pg_read_binary_file('pg_wal/{timeline:08X}.history'), 'UTF8')"
+    );
     let row = upstream.row("read the upstream's history", &read).await?;
     let text: Option<String> = field(&row, 0);
-    text.and_then(|text| History::parse(timeline, &text)).ok_or_else(unreadable)
+    text.and_then(|text| History::parse(timeline, &text))
+        .ok_or_else(unreadable)
 }
 
 /// Waits up to [`PROMOTION_WAIT`] for the server to leave recovery.
 pub(crate) async fn wait_for_promotion(upstream: &Session) -> Result<(), PostgresError> {
     let deadline = Instant::now() + PROMOTION_WAIT;
-    while flag(&upstream.row("read the upstream's recovery state", "SELECT pg_is_in_recovery()").await?, 0) {
+    while flag(
+        &upstream
+            .row(
+                "read the upstream's recovery state",
+                "SELECT pg_is_in_recovery()",
+            )
+            .await?,
+        0,
+    ) {
         if Instant::now() >= deadline {
-            return Err(PostgresError::State("the upstream is not primary yet".to_owned()));
+            return Err(PostgresError::State(
+                "the upstream is not primary yet".to_owned(),
+            ));
         }
         sleep(POLL).await;
     }

@@ -55,7 +55,10 @@ pub struct RebuildHistory {
 impl RebuildHistory {
     /// Completion times within the last hour. Uses the wall clock, because the limit must hold across reboots.
     pub(crate) fn recent(&self) -> impl Iterator<Item = Timestamp> {
-        self.completed.iter().copied().filter(|at| Timestamp::now().duration_since(*at).as_hours() == 0)
+        self.completed
+            .iter()
+            .copied()
+            .filter(|at| Timestamp::now().duration_since(*at).as_hours() == 0)
     }
 }
 
@@ -75,12 +78,15 @@ impl State {
     }
 
     fn read(path: &Path) -> Result<Self, PostgresError> {
-        Ok(files::read_json(path).map_err(file_error("read", path))?.unwrap_or_default())
+        Ok(files::read_json(path)
+            .map_err(file_error("read", path))?
+            .unwrap_or_default())
     }
 
     /// Marks the data as being replaced, and clears what described it.
     pub(crate) fn invalidate_data(&mut self) {
-        (self.broken, self.primary_epoch, self.flushed, self.lost) = (true, None, Position::default(), None);
+        (self.broken, self.primary_epoch, self.flushed, self.lost) =
+            (true, None, Position::default(), None);
     }
 
     /// Writes the file durably.
@@ -100,19 +106,33 @@ impl StateFile {
     /// Reads the file. If it is invalid, or missing beside a data directory, the state is marked as lost; an invalid file is
     /// kept as `replica.json.damaged`.
     pub(crate) fn read(path: PathBuf) -> Result<Self, PostgresError> {
-        let lost = |cause| State { broken: true, lost: Some(cause), ..State::default() };
+        let lost = |cause| State {
+            broken: true,
+            lost: Some(cause),
+            ..State::default()
+        };
         let state = match files::read_json(&path) {
             Ok(Some(state)) => state,
-            Ok(None) if path.with_file_name("pgdata").exists() => lost(format!("{FILE} is missing")),
+            Ok(None) if path.with_file_name("pgdata").exists() => {
+                lost(format!("{FILE} is missing"))
+            }
             Ok(None) => State::default(),
-            Err(error) if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof) => {
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    ErrorKind::InvalidData | ErrorKind::UnexpectedEof
+                ) =>
+            {
                 std::fs::copy(&path, path.with_extension("json.damaged"))
                     .map_err(file_error("back up", &path))?;
                 lost(format!("{FILE} is invalid: {error}"))
             }
             Err(error) => return Err(file_error("read", &path)(error)),
         };
-        Ok(Self { path, state: Mutex::new(state) })
+        Ok(Self {
+            path,
+            state: Mutex::new(state),
+        })
     }
 
     /// The persisted state.

@@ -25,7 +25,8 @@ const COUNTER_COLUMN: &str = "SELECT relname, attname FROM pg_catalog.pg_class A
      AND pg_catalog.pg_index_column_has_property(indexrelid, 1, 'orderable'))";
 const DECLARED: &str = "SELECT 1 FROM pg_catalog.pg_class WHERE relname = 'dujiang_transaction_counter' AND relkind = 'r' \
      AND relnamespace = 'public'::regnamespace";
-const INCREMENT: &str = "SELECT greatest(increment, 1) FROM public.dujiang_transaction_counter LIMIT 1";
+const INCREMENT: &str =
+    "SELECT greatest(increment, 1) FROM public.dujiang_transaction_counter LIMIT 1";
 
 /// Counts connections other than the agent's.
 const CLIENTS: &str = "SELECT count(*) FROM pg_catalog.pg_stat_activity WHERE backend_type = 'client backend' \
@@ -52,10 +53,19 @@ impl Replica {
     /// Waits up to `limit` until the sidecars have disconnected, which they do between transactions when a unit is
     /// being sealed. Errors only end the wait.
     pub async fn wait_for_sidecars(&self, limit: Duration) {
-        let sessions = format!("{CLIENTS} AND usename = {}", literal(self.settings.application.as_str()));
+        let sessions = format!(
+            "{CLIENTS} AND usename = {}",
+            literal(self.settings.application.as_str())
+        );
         let disconnected = async {
             let session = self.new_session().await?;
-            while field::<u64>(&session.row("count the sidecars' sessions", &sessions).await?, 0) > Some(0) {
+            while field::<u64>(
+                &session
+                    .row("count the sidecars' sessions", &sessions)
+                    .await?,
+                0,
+            ) > Some(0)
+            {
                 tokio::time::sleep(crate::lifecycle::POLL).await;
             }
             Ok::<_, PostgresError>(())
@@ -74,9 +84,16 @@ impl Replica {
                 open
             } else {
                 let session = self.new_session().await?;
-                session.rows("configure the session", SESSION_SETTINGS).await?;
-                session.rows("disable constraint exclusion", NO_EXCLUSION).await?;
-                StatsSession { session, counter_query: None }
+                session
+                    .rows("configure the session", SESSION_SETTINGS)
+                    .await?;
+                session
+                    .rows("disable constraint exclusion", NO_EXCLUSION)
+                    .await?;
+                StatsSession {
+                    session,
+                    counter_query: None,
+                }
             };
         if connection.counter_query.is_none() {
             connection.counter_query = counter_query(&connection.session).await?;
@@ -89,20 +106,41 @@ impl Replica {
             }
             None => None,
         };
-        let clients = field(&connection.session.prepared_row("count the clients", CLIENTS).await?, 0);
-        let stats =
-            ReplicaStats { transactions, connections: clients, connections_max: Some(config::CLIENTS_MAX) };
+        let clients = field(
+            &connection
+                .session
+                .prepared_row("count the clients", CLIENTS)
+                .await?,
+            0,
+        );
+        let stats = ReplicaStats {
+            transactions,
+            connections: clients,
+            connections_max: Some(config::CLIENTS_MAX),
+        };
         Ok((stats, connection))
     }
 }
 
 async fn counter_query(session: &Session) -> Result<Option<(String, u64)>, PostgresError> {
-    if session.rows("find the counter declaration", DECLARED).await?.is_empty() {
+    if session
+        .rows("find the counter declaration", DECLARED)
+        .await?
+        .is_empty()
+    {
         return Ok(None);
     }
-    let rows =
-        session.application_rows(COUNT_TIMEOUT, "read the counter declaration", 2, COUNTER_COLUMN).await?;
-    let Some(row) = rows.first() else { return Ok(None) };
+    let rows = session
+        .application_rows(
+            COUNT_TIMEOUT,
+            "read the counter declaration",
+            2,
+            COUNTER_COLUMN,
+        )
+        .await?;
+    let Some(row) = rows.first() else {
+        return Ok(None);
+    };
     let (Some(relation), Some(column)) = (field::<String>(row, 0), field::<String>(row, 1)) else {
         return Ok(None);
     };
@@ -117,6 +155,8 @@ async fn read_number(
     operation: &'static str,
     sql: &str,
 ) -> Result<Option<u64>, PostgresError> {
-    let rows = session.application_rows(COUNT_TIMEOUT, operation, 1, sql).await?;
+    let rows = session
+        .application_rows(COUNT_TIMEOUT, operation, 1, sql)
+        .await?;
     Ok(rows.first().and_then(|row| field(row, 0)))
 }

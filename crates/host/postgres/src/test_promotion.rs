@@ -41,7 +41,10 @@ fn copy_settings(standby: &Settings) -> Settings {
         log: dir.join("log"),
         dir,
         listen: ListenMode::Socket,
-        tuning: Tuning { shared_buffers_mb: SHARED_BUFFERS_MB, ..standby.tuning },
+        tuning: Tuning {
+            shared_buffers_mb: SHARED_BUFFERS_MB,
+            ..standby.tuning
+        },
         ..standby.clone()
     }
 }
@@ -57,7 +60,11 @@ fn size_of(dir: &Path) -> io::Result<u64> {
         // PostgreSQL removes files meanwhile.
         let Ok(entry) = entry else { continue };
         let Ok(meta) = entry.metadata() else { continue };
-        bytes += if meta.is_dir() { size_of(&entry.path()).unwrap_or_default() } else { meta.len() };
+        bytes += if meta.is_dir() {
+            size_of(&entry.path()).unwrap_or_default()
+        } else {
+            meta.len()
+        };
     }
     Ok(bytes)
 }
@@ -125,8 +132,9 @@ impl Replica {
         self.copy_standby(standby).await?;
         let copied_ms = since_ms(copied);
         let pgdata = self.pgdata();
-        let bytes =
-            self.run_blocking(move |_| size_of(&pgdata).map_err(file_error("measure", &pgdata))).await?;
+        let bytes = self
+            .run_blocking(move |_| size_of(&pgdata).map_err(file_error("measure", &pgdata)))
+            .await?;
         progress("starting the copy");
         let started = Instant::now();
         self.start().await?;
@@ -135,22 +143,50 @@ impl Replica {
         progress("promoting the copy");
         let promoted = Instant::now();
         // The copy has no standbys to wait for.
-        self.promote(epoch, &SyncSet { members: [].into(), required_acks: 0 }).await?;
+        self.promote(
+            epoch,
+            &SyncSet {
+                members: [].into(),
+                required_acks: 0,
+            },
+        )
+        .await?;
         self.write_probe().await?;
         let promoted_ms = since_ms(promoted);
         self.verify_fence(epoch).await?;
-        let Process::Primary { position: Some(position), .. } = self.observe().await? else {
-            return Err(PostgresError::State("the copy is not a primary after its promotion".to_owned()));
+        let Process::Primary {
+            position: Some(position),
+            ..
+        } = self.observe().await?
+        else {
+            return Err(PostgresError::State(
+                "the copy is not a primary after its promotion".to_owned(),
+            ));
         };
-        Ok(PromotionStats { timeline: position.timeline, bytes, copied_ms, started_ms, promoted_ms })
+        Ok(PromotionStats {
+            timeline: position.timeline,
+            bytes,
+            copied_ms,
+            started_ms,
+            promoted_ms,
+        })
     }
 
     /// Takes a base backup of the standby without a replication slot.
     async fn copy_standby(&self, standby: &Settings) -> Result<(), PostgresError> {
-        let from = Upstream { dc: standby.dc.clone(), address: standby.address };
+        let from = Upstream {
+            dc: standby.dc.clone(),
+            address: standby.address,
+        };
         let staging = self.create_staging_dir().await?;
         let rate = format!("--max-rate={COPY_MB_PER_SECOND}M");
-        self.base_backup(&from, &staging, &["--no-slot", "--no-sync", &rate], COPY_TIMEOUT).await?;
+        self.base_backup(
+            &from,
+            &staging,
+            &["--no-slot", "--no-sync", &rate],
+            COPY_TIMEOUT,
+        )
+        .await?;
         self.install_staging_dir(staging).await
     }
 
@@ -158,7 +194,9 @@ impl Replica {
     pub(crate) async fn wait_for_replay(&self) -> Result<(), PostgresError> {
         loop {
             match self.observe().await? {
-                Process::Standby { position: Some(_), .. } => {
+                Process::Standby {
+                    position: Some(_), ..
+                } => {
                     return self.extend_copy_lease().await;
                 }
                 Process::Stopped { .. } => {
@@ -178,13 +216,34 @@ impl Replica {
     /// Verifies that the fence accepts the new epoch and rejects the previous one.
     async fn verify_fence(&self, epoch: Epoch) -> Result<(), PostgresError> {
         let session = self.new_session().await?;
-        session.rows("enable synchronous commit", "SET synchronous_commit = on").await?;
-        session.rows("enter under the new epoch", &format!("SELECT dujiang.enter({epoch})")).await?;
+        session
+            .rows("enable synchronous commit", "SET synchronous_commit = on")
+            .await?;
+        session
+            .rows(
+                "enter under the new epoch",
+                &format!("SELECT dujiang.enter({epoch})"),
+            )
+            .await?;
         let before = epoch.0.saturating_sub(1);
-        match session.rows("enter under the old epoch", &format!("SELECT dujiang.enter({before})")).await {
-            Err(error) if error.sqlstate().is_some_and(|state| state.code() == "DJ001") => Ok(()),
+        match session
+            .rows(
+                "enter under the old epoch",
+                &format!("SELECT dujiang.enter({before})"),
+            )
+            .await
+        {
+            Err(error)
+                if error
+                    .sqlstate()
+                    .is_some_and(|state| state.code() == "DJ001") =>
+            {
+                Ok(())
+            }
             Err(error) => Err(error),
-            Ok(_) => Err(PostgresError::State("the fence accepted the old epoch".to_owned())),
+            Ok(_) => Err(PostgresError::State(
+                "the fence accepted the old epoch".to_owned(),
+            )),
         }
     }
 }

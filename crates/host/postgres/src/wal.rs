@@ -18,7 +18,8 @@ pub const SEGMENT_BYTES: u64 = SEGMENT_MB << 20;
 /// Size of a WAL page, fixed when PostgreSQL is compiled; Debian uses the default.
 const PAGE_BYTES: u64 = 8192;
 /// Content of the history file of a skipped timeline.
-const PLACEHOLDER: &str = "# No timeline: the number was skipped so that timelines follow epochs.\n";
+const PLACEHOLDER: &str =
+    "# No timeline: the number was skipped so that timelines follow epochs.\n";
 
 /// Name of the segment that contains `at`, without the timeline prefix.
 pub fn segment(at: Lsn) -> String {
@@ -44,7 +45,10 @@ pub(crate) fn segment_start(name: &str) -> Option<Position> {
 
 /// Splits a segment's file name into timeline and segment. `None` for any other file.
 fn parse_name(name: &str) -> Option<(u32, &str)> {
-    let hex = name.len() == 24 && name.bytes().all(|b| b.is_ascii_digit() || (b'A'..=b'F').contains(&b));
+    let hex = name.len() == 24
+        && name
+            .bytes()
+            .all(|b| b.is_ascii_digit() || (b'A'..=b'F').contains(&b));
     if !hex {
         return None;
     }
@@ -52,7 +56,10 @@ fn parse_name(name: &str) -> Option<(u32, &str)> {
 }
 
 fn names(pg_wal: &Path) -> io::Result<Vec<String>> {
-    Ok(fs::read_dir(pg_wal)?.flatten().filter_map(|entry| entry.file_name().into_string().ok()).collect())
+    Ok(fs::read_dir(pg_wal)?
+        .flatten()
+        .filter_map(|entry| entry.file_name().into_string().ok())
+        .collect())
 }
 
 /// The timeline of the byte before `end`, which the replica must have reached: the highest that starts before
@@ -67,12 +74,18 @@ pub fn timeline_at(pg_wal: &Path, end: Lsn) -> io::Result<Option<u32>> {
     let last = Lsn(end.0 - 1);
     let expected = segment(last);
     let names = names(pg_wal)?;
-    let mut timelines: Vec<u32> =
-        names.iter().filter_map(|n| parse_name(n)).filter(|(_, s)| *s == expected).map(|(t, _)| t).collect();
+    let mut timelines: Vec<u32> = names
+        .iter()
+        .filter_map(|n| parse_name(n))
+        .filter(|(_, s)| *s == expected)
+        .map(|(t, _)| t)
+        .collect();
     timelines.sort_unstable_by(|a, b| b.cmp(a));
     for timeline in timelines {
-        let begins =
-            read_history(pg_wal, timeline)?.ancestors.last().map_or(Lsn(0), |(_, switchpoint)| *switchpoint);
+        let begins = read_history(pg_wal, timeline)?
+            .ancestors
+            .last()
+            .map_or(Lsn(0), |(_, switchpoint)| *switchpoint);
         let written = || is_written(&pg_wal.join(format!("{timeline:08X}{expected}")), last);
         if begins < end && written().unwrap_or(false) {
             return Ok(Some(timeline));
@@ -86,7 +99,11 @@ pub fn timeline_at(pg_wal: &Path, end: Lsn) -> io::Result<Option<u32>> {
 /// After a failed promotion, a standby may have the switch segment but no record of the new timeline. Its WAL
 /// is compatible, yet PostgreSQL exits at every start once it sees a history that assigns the segment to
 /// another timeline.
-pub fn abandoned_timeline(pg_wal: &Path, own: Position, upstream: &History) -> io::Result<Option<u32>> {
+pub fn abandoned_timeline(
+    pg_wal: &Path,
+    own: Position,
+    upstream: &History,
+) -> io::Result<Option<u32>> {
     if own.flushed.0 == 0 {
         return Ok(None);
     }
@@ -96,7 +113,8 @@ pub fn abandoned_timeline(pg_wal: &Path, own: Position, upstream: &History) -> i
         *segment_name == expected
             && *timeline > own.timeline
             && !upstream.contains(*timeline)
-            && is_written(&pg_wal.join(format!("{timeline:08X}{segment_name}")), last).unwrap_or(false)
+            && is_written(&pg_wal.join(format!("{timeline:08X}{segment_name}")), last)
+                .unwrap_or(false)
     };
     Ok(names(pg_wal)?
         .iter()
@@ -110,10 +128,16 @@ pub fn abandoned_timeline(pg_wal: &Path, own: Position, upstream: &History) -> i
 /// placeholders.
 ///
 /// PostgreSQL would select the newest as its recovery target and wait forever for its WAL.
-pub fn abandoned_histories(pg_wal: &Path, own: u32, upstream: &History) -> io::Result<Vec<PathBuf>> {
+pub fn abandoned_histories(
+    pg_wal: &Path,
+    own: u32,
+    upstream: &History,
+) -> io::Result<Vec<PathBuf>> {
     let mut abandoned = Vec::new();
     for name in names(pg_wal)? {
-        let number = name.strip_suffix(".history").and_then(|number| u32::from_str_radix(number, 16).ok());
+        let number = name
+            .strip_suffix(".history")
+            .and_then(|number| u32::from_str_radix(number, 16).ok());
         let path = pg_wal.join(&name);
         if number.is_some_and(|number| number > own && !upstream.contains(number))
             && fs::read_to_string(&path)? != PLACEHOLDER
@@ -155,12 +179,18 @@ pub struct History {
 impl History {
     /// Reads the text of the history file of `timeline`. Timeline 1 has none; pass an empty text.
     pub fn parse(timeline: u32, text: &str) -> Option<Self> {
-        let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+        let lines = text
+            .lines()
+            .map(str::trim)
+            .filter(|line| !line.is_empty() && !line.starts_with('#'));
         let parse = |line: &str| {
             let mut fields = line.split_ascii_whitespace();
             Some((fields.next()?.parse().ok()?, fields.next()?.parse().ok()?))
         };
-        Some(Self { timeline, ancestors: lines.map(parse).collect::<Option<_>>()? })
+        Some(Self {
+            timeline,
+            ancestors: lines.map(parse).collect::<Option<_>>()?,
+        })
     }
 
     /// True for the timeline itself and its ancestors.
@@ -170,13 +200,19 @@ impl History {
 
     /// The timeline whose file holds all of the segment with this number: the one in effect at its last byte.
     pub(crate) fn timeline_of_segment(&self, number: u64) -> u32 {
-        let ancestor = self.ancestors.iter().find(|(_, switchpoint)| number < switchpoint.0 / SEGMENT_BYTES);
+        let ancestor = self
+            .ancestors
+            .iter()
+            .find(|(_, switchpoint)| number < switchpoint.0 / SEGMENT_BYTES);
         ancestor.map_or(self.timeline, |(timeline, _)| *timeline)
     }
 
     /// The switchpoint of an ancestor; `None` for other timelines.
     pub fn switchpoint(&self, timeline: u32) -> Option<Lsn> {
-        self.ancestors.iter().find(|(ancestor, _)| *ancestor == timeline).map(|(_, switchpoint)| *switchpoint)
+        self.ancestors
+            .iter()
+            .find(|(ancestor, _)| *ancestor == timeline)
+            .map(|(_, switchpoint)| *switchpoint)
     }
 
     /// The LSN at which a replica with history `own` and end `position` diverges from this history, if it
@@ -189,13 +225,18 @@ impl History {
         if let Some(switchpoint) = self.switchpoint(position.timeline) {
             return (position.flushed > switchpoint).then_some(switchpoint);
         }
-        let shared = own.ancestors.iter().rev().find_map(|(timeline, own_switchpoint)| {
-            if *timeline == self.timeline {
-                Some(*own_switchpoint)
-            } else {
-                self.switchpoint(*timeline).map(|switchpoint| switchpoint.min(*own_switchpoint))
-            }
-        });
+        let shared = own
+            .ancestors
+            .iter()
+            .rev()
+            .find_map(|(timeline, own_switchpoint)| {
+                if *timeline == self.timeline {
+                    Some(*own_switchpoint)
+                } else {
+                    self.switchpoint(*timeline)
+                        .map(|switchpoint| switchpoint.min(*own_switchpoint))
+                }
+            });
         Some(shared.unwrap_or(Lsn(0)))
     }
 }
@@ -228,8 +269,10 @@ pub fn write_placeholders(pg_wal: &Path, timeline: u32) -> io::Result<Vec<PathBu
 /// Removes placeholders above the newest real timeline. An interrupted promotion leaves them, and PostgreSQL
 /// would recover to the highest.
 pub fn remove_trailing_placeholders(pg_wal: &Path) -> io::Result<()> {
-    let mut histories: Vec<String> =
-        names(pg_wal)?.into_iter().filter(|name| name.ends_with(".history")).collect();
+    let mut histories: Vec<String> = names(pg_wal)?
+        .into_iter()
+        .filter(|name| name.ends_with(".history"))
+        .collect();
     histories.sort_unstable_by(|a, b| b.cmp(a));
     for name in histories {
         let path = pg_wal.join(name);
@@ -264,11 +307,18 @@ pub fn archive_diverged(
     data: Option<&Path>,
     dir: &Path,
 ) -> io::Result<PathBuf> {
-    let name = format!("{}-tl{}", metadata.archived_at.strftime("%Y%m%dT%H%M%S%3fZ"), metadata.end.timeline);
+    let name = format!(
+        "{}-tl{}",
+        metadata.archived_at.strftime("%Y%m%dT%H%M%S%3fZ"),
+        metadata.end.timeline
+    );
     let (staging, archive) = (dir.join(format!("{name}.new")), dir.join(name));
     files::remove_dir(&staging)?;
     fs::create_dir_all(&staging)?;
-    let (first, last) = (segment(metadata.fork), segment(Lsn(metadata.end.flushed.0.saturating_sub(1))));
+    let (first, last) = (
+        segment(metadata.fork),
+        segment(Lsn(metadata.end.flushed.0.saturating_sub(1))),
+    );
     for name in names(pg_wal)? {
         let diverged = parse_name(&name).is_some_and(|(_, s)| *first <= *s && *s <= *last);
         if diverged || name.ends_with(".history") {
@@ -294,11 +344,17 @@ mod tests {
     use super::*;
 
     fn history(timeline: u32, ancestors: &[(u32, u64)]) -> History {
-        History { timeline, ancestors: ancestors.iter().map(|(t, at)| (*t, Lsn(*at))).collect() }
+        History {
+            timeline,
+            ancestors: ancestors.iter().map(|(t, at)| (*t, Lsn(*at))).collect(),
+        }
     }
 
     fn at(timeline: u32, flushed: u64) -> Position {
-        Position { timeline, flushed: Lsn(flushed) }
+        Position {
+            timeline,
+            flushed: Lsn(flushed),
+        }
     }
 
     #[test]
@@ -306,18 +362,28 @@ mod tests {
         assert_eq!(segment(Lsn(0x0010_0000)), "0000000000000001");
         assert_eq!(segment(Lsn(0xFFF0_0000)), "0000000000000FFF");
         assert_eq!(segment(Lsn(0x1_0000_0000)), "0000000100000000");
-        assert_eq!(parse_name("000000020000000000000003"), Some((2, "0000000000000003")));
-        for other in
-            ["00000002.history", "00000002000000000000000g", "archive_status", "0000000200000000000000031"]
-        {
+        assert_eq!(
+            parse_name("000000020000000000000003"),
+            Some((2, "0000000000000003"))
+        );
+        for other in [
+            "00000002.history",
+            "00000002000000000000000g",
+            "archive_status",
+            "0000000200000000000000031",
+        ] {
             assert_eq!(parse_name(other), None, "{other}");
         }
     }
 
     #[test]
     fn parses_history_with_comments() {
-        let text = "1\t0/3000000\tno recovery target specified\n\n# skipped\n2\t0/4000100\treason\n";
-        assert_eq!(History::parse(4, text), Some(history(4, &[(1, 0x300_0000), (2, 0x400_0100)])));
+        let text =
+            "1\t0/3000000\tno recovery target specified\n\n# skipped\n2\t0/4000100\treason\n";
+        assert_eq!(
+            History::parse(4, text),
+            Some(history(4, &[(1, 0x300_0000), (2, 0x400_0100)]))
+        );
         assert_eq!(History::parse(3, PLACEHOLDER), Some(history(3, &[])));
         assert_eq!(History::parse(3, "1 nonsense"), None);
     }
@@ -330,10 +396,19 @@ mod tests {
         assert_eq!(upstream.fork(at(2, 201), &own), Some(Lsn(200)));
         assert_eq!(upstream.fork(at(4, 900), &upstream), None);
         // A replica on its own timeline forks at the end of the last shared one.
-        assert_eq!(upstream.fork(at(3, 300), &history(3, &[(1, 100), (2, 150)])), Some(Lsn(150)));
-        assert_eq!(upstream.fork(at(3, 300), &history(3, &[(1, 100), (2, 250)])), Some(Lsn(200)));
+        assert_eq!(
+            upstream.fork(at(3, 300), &history(3, &[(1, 100), (2, 150)])),
+            Some(Lsn(150))
+        );
+        assert_eq!(
+            upstream.fork(at(3, 300), &history(3, &[(1, 100), (2, 250)])),
+            Some(Lsn(200))
+        );
         // It was promoted away from the upstream's own timeline.
-        assert_eq!(upstream.fork(at(5, 300), &history(5, &[(2, 200), (4, 250)])), Some(Lsn(250)));
+        assert_eq!(
+            upstream.fork(at(5, 300), &history(5, &[(2, 200), (4, 250)])),
+            Some(Lsn(250))
+        );
         assert_eq!(upstream.fork(at(9, 300), &history(9, &[])), Some(Lsn(0)));
     }
 
@@ -342,7 +417,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = |n: u32| dir.path().join(format!("{n:08X}.history"));
         fs::write(path(3), "1\t0/3000000\treason\n").unwrap();
-        assert_eq!(write_placeholders(dir.path(), 6).unwrap(), [path(2), path(4), path(5)]);
+        assert_eq!(
+            write_placeholders(dir.path(), 6).unwrap(),
+            [path(2), path(4), path(5)]
+        );
         remove_trailing_placeholders(dir.path()).unwrap();
         assert!(path(2).exists() && path(3).exists() && !path(4).exists() && !path(5).exists());
     }
@@ -353,9 +431,11 @@ mod tests {
         let page = SEGMENT_BYTES + 2 * PAGE_BYTES;
         let end = Lsn(page + 40);
         let write = |timeline: u32, address: u64| {
-            let file = File::create(dir.path().join(format!("{timeline:08X}{}", segment(end)))).unwrap();
+            let file =
+                File::create(dir.path().join(format!("{timeline:08X}{}", segment(end)))).unwrap();
             file.set_len(SEGMENT_BYTES).unwrap();
-            file.write_all_at(&address.to_le_bytes(), 2 * PAGE_BYTES + 8).unwrap();
+            file.write_all_at(&address.to_le_bytes(), 2 * PAGE_BYTES + 8)
+                .unwrap();
         };
         let begins = |timeline: u32, at: u64| {
             let text = format!("1\t{}\treason\n", Lsn(at));

@@ -41,17 +41,34 @@ pub struct Builds {
 
 impl Builds {
     /// `env` marks the runner as a process of the platform.
-    pub fn new(dir: PathBuf, data: PathBuf, program: PathBuf, env: BTreeMap<String, String>) -> Self {
-        Self { dir, data, program, env, running: Arc::default() }
+    pub fn new(
+        dir: PathBuf,
+        data: PathBuf,
+        program: PathBuf,
+        env: BTreeMap<String, String>,
+    ) -> Self {
+        Self {
+            dir,
+            data,
+            program,
+            env,
+            running: Arc::default(),
+        }
     }
 
     fn run_dir(&self, pipeline: &AppId, run: &OperationId) -> PathBuf {
-        self.dir.join(pipeline.as_str()).join("runs").join(run.as_str())
+        self.dir
+            .join(pipeline.as_str())
+            .join("runs")
+            .join(run.as_str())
     }
 
     fn prepare(&self, pipeline: &AppId, task: Task) -> io::Result<(Command, Job)> {
-        let (dir, is_sandboxed, mut command) =
-            (self.dir.join(pipeline.as_str()), sandbox::is_available(), sandbox::command());
+        let (dir, is_sandboxed, mut command) = (
+            self.dir.join(pipeline.as_str()),
+            sandbox::is_available(),
+            sandbox::command(),
+        );
         fs::create_dir_all(&dir)?;
         if is_sandboxed {
             sandbox::enter_namespaces(&mut command, &self.data, &dir, &dir);
@@ -64,10 +81,25 @@ impl Builds {
             .arg(&self.data)
             .envs(&self.env)
             .current_dir(&dir);
-        command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+            .process_group(0)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
         let uid = UID_BASE
-            + pipeline.as_str().bytes().fold(0, |hash, byte| (hash * 131 + u32::from(byte)) % UID_COUNT);
-        Ok((command, Job { uid, is_sandboxed, dir, task }))
+            + pipeline
+                .as_str()
+                .bytes()
+                .fold(0, |hash, byte| (hash * 131 + u32::from(byte)) % UID_COUNT);
+        Ok((
+            command,
+            Job {
+                uid,
+                is_sandboxed,
+                dir,
+                task,
+            },
+        ))
     }
 
     /// The commit at the head of a pipeline's branch.
@@ -77,7 +109,12 @@ impl Builds {
     }
 
     /// Starts a run unless it has been started before. Returns `false` if it must wait for others.
-    pub fn start(&self, pipeline: &AppId, run: &OperationId, request: BuildRequest) -> io::Result<bool> {
+    pub fn start(
+        &self,
+        pipeline: &AppId,
+        run: &OperationId,
+        request: BuildRequest,
+    ) -> io::Result<bool> {
         let (dir, mut running) = (self.run_dir(pipeline, run), lock(&self.running));
         if dir.exists()
             || running.len() >= CONCURRENT_MAX
@@ -91,28 +128,44 @@ impl Builds {
         prune(files::parent(&dir))?;
         let ((started, pid), registry, id) = (mpsc::channel(), self.running.clone(), run.clone());
         // The runner dies with the thread that has spawned it.
-        thread::Builder::new().name("build".to_owned()).spawn(move || {
-            let child = spawn(command, &job);
-            let _ = started.send(child.as_ref().map(Child::id).ok());
-            if let Err(error) = child.and_then(finish) {
-                let _ = fs::write(dir.join("error"), error.to_string());
-            }
-            lock(&registry).remove(&id);
-        })?;
-        running.extend(pid.recv().ok().flatten().map(|pid| (run.clone(), (pipeline.clone(), pid))));
+        thread::Builder::new()
+            .name("build".to_owned())
+            .spawn(move || {
+                let child = spawn(command, &job);
+                let _ = started.send(child.as_ref().map(Child::id).ok());
+                if let Err(error) = child.and_then(finish) {
+                    let _ = fs::write(dir.join("error"), error.to_string());
+                }
+                lock(&registry).remove(&id);
+            })?;
+        running.extend(
+            pid.recv()
+                .ok()
+                .flatten()
+                .map(|pid| (run.clone(), (pipeline.clone(), pid))),
+        );
         Ok(true)
     }
 
     /// The progress of a run. One that has ended without a result has failed.
     pub fn progress(&self, pipeline: &AppId, run: &OperationId) -> io::Result<BuildProgress> {
-        let (dir, is_running) = (self.run_dir(pipeline, run), lock(&self.running).contains_key(run));
-        let lines = files::if_exists(fs::read_to_string(dir.join(PROGRESS_FILE)))?.unwrap_or_default();
-        let mut progress: BuildProgress =
-            lines.lines().rev().find_map(|line| serde_json::from_str(line).ok()).unwrap_or_default();
+        let (dir, is_running) = (
+            self.run_dir(pipeline, run),
+            lock(&self.running).contains_key(run),
+        );
+        let lines =
+            files::if_exists(fs::read_to_string(dir.join(PROGRESS_FILE)))?.unwrap_or_default();
+        let mut progress: BuildProgress = lines
+            .lines()
+            .rev()
+            .find_map(|line| serde_json::from_str(line).ok())
+            .unwrap_or_default();
         if !is_running && !progress.is_packaged {
             let cause = fs::read_to_string(dir.join("error"))
                 .unwrap_or_else(|_| "its host or agent has restarted".to_owned());
-            progress.error.get_or_insert(format!("the run was interrupted: {cause}; start another"));
+            progress
+                .error
+                .get_or_insert(format!("the run was interrupted: {cause}; start another"));
         }
         Ok(progress)
     }
@@ -120,11 +173,18 @@ impl Builds {
     /// The part of a run's log that starts at `offset`.
     pub fn log(&self, pipeline: &AppId, run: &OperationId, offset: u64) -> io::Result<BuildLog> {
         let mut bytes = Vec::new();
-        if let Some(mut file) = files::if_exists(File::open(self.run_dir(pipeline, run).join(LOG_FILE)))? {
+        if let Some(mut file) =
+            files::if_exists(File::open(self.run_dir(pipeline, run).join(LOG_FILE)))?
+        {
             file.seek(SeekFrom::Start(offset))?;
             file.take(LOG_PART_BYTES).read_to_end(&mut bytes)?;
         }
-        bytes.truncate(bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1));
+        bytes.truncate(
+            bytes
+                .iter()
+                .rposition(|byte| *byte == b'\n')
+                .map_or(0, |last| last + 1),
+        );
         Ok(BuildLog {
             next: offset.saturating_add(bytes.len() as u64),
             text: String::from_utf8_lossy(&bytes).into_owned(),
@@ -148,26 +208,39 @@ impl Builds {
 fn spawn(mut command: Command, job: &Job) -> io::Result<Child> {
     let mut child = command.spawn()?;
     // A runner that cannot read its job has failed, which `finish` reports.
-    let _ = child.stdin.take().map(|stdin| serde_json::to_writer(io::BufWriter::new(stdin), job));
+    let _ = child
+        .stdin
+        .take()
+        .map(|stdin| serde_json::to_writer(io::BufWriter::new(stdin), job));
     Ok(child)
 }
 
 /// Waits for a runner, and returns its output.
 fn finish(child: Child) -> io::Result<String> {
     let output = child.wait_with_output()?;
-    let [stdout, stderr] =
-        [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).trim().to_owned());
+    let [stdout, stderr] = [output.stdout, output.stderr]
+        .map(|bytes| String::from_utf8_lossy(&bytes).trim().to_owned());
     match stderr.trim_start_matches("error: ") {
         _ if output.status.success() => Ok(stdout),
-        "" => Err(io::Error::other(format!("the runner ended with {}", output.status))),
+        "" => Err(io::Error::other(format!(
+            "the runner ended with {}",
+            output.status
+        ))),
         cause => Err(io::Error::other(cause)),
     }
 }
 
 /// Removes all packages, and the oldest runs. Names sort by time.
 fn prune(runs: &Path) -> io::Result<()> {
-    let mut all: Vec<PathBuf> = fs::read_dir(runs)?.flatten().map(|entry| entry.path()).collect();
+    let mut all: Vec<PathBuf> = fs::read_dir(runs)?
+        .flatten()
+        .map(|entry| entry.path())
+        .collect();
     all.sort();
-    all.iter().try_for_each(|run| files::remove_file(&run.join(PACKAGE_FILE)))?;
-    all.iter().rev().skip(RETAINED).try_for_each(|run| files::remove_dir(run))
+    all.iter()
+        .try_for_each(|run| files::remove_file(&run.join(PACKAGE_FILE)))?;
+    all.iter()
+        .rev()
+        .skip(RETAINED)
+        .try_for_each(|run| files::remove_dir(run))
 }

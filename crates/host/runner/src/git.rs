@@ -18,10 +18,14 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The token is in the environment of this command only.
 fn authenticate(command: &mut Command, repository: &Repository) {
-    command.env("GIT_ALLOW_PROTOCOL", "file:git:http:https:ssh").env("GIT_TERMINAL_PROMPT", "0");
+    command
+        .env("GIT_ALLOW_PROTOCOL", "file:git:http:https:ssh")
+        .env("GIT_TERMINAL_PROMPT", "0");
     if let Some(token) = &repository.token {
-        let header =
-            format!("Authorization: Basic {}", BASE64.encode(format!("dujiang:{}", token.0).as_bytes()));
+        let header = format!(
+            "Authorization: Basic {}",
+            BASE64.encode(format!("dujiang:{}", token.0).as_bytes())
+        );
         command
             .env("GIT_CONFIG_COUNT", "1")
             .env("GIT_CONFIG_KEY_0", "http.extraHeader")
@@ -30,22 +34,39 @@ fn authenticate(command: &mut Command, repository: &Repository) {
 }
 
 fn output(command: &mut Command) -> Result<String, String> {
-    let output = command.stdin(Stdio::null()).output().map_err(|error| format!("cannot run git: {error}"))?;
+    let output = command
+        .stdin(Stdio::null())
+        .output()
+        .map_err(|error| format!("cannot run git: {error}"))?;
     match String::from_utf8_lossy(&output.stderr).lines().next() {
         _ if output.status.success() => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        cause => Err(cause.unwrap_or("git did not respond in time").trim_start_matches("fatal: ").to_owned()),
+        cause => Err(cause
+            .unwrap_or("git did not respond in time")
+            .trim_start_matches("fatal: ")
+            .to_owned()),
     }
 }
 
 /// `command` makes a command with the pipeline's environment.
-pub(crate) fn resolve(command: impl Fn(&str) -> Command, repository: &Repository) -> Result<String, String> {
+pub(crate) fn resolve(
+    command: impl Fn(&str) -> Command,
+    repository: &Repository,
+) -> Result<String, String> {
     let (source, mut git) = (&repository.source, command("timeout"));
     let reference = format!("refs/heads/{}", source.branch);
     authenticate(
-        git.args([RESOLVE_TIMEOUT_S, "git", "ls-remote", "--", &source.url, &reference]),
+        git.args([
+            RESOLVE_TIMEOUT_S,
+            "git",
+            "ls-remote",
+            "--",
+            &source.url,
+            &reference,
+        ]),
         repository,
     );
-    let listing = output(&mut git).map_err(|cause| format!("cannot read {}: {cause}", source.url))?;
+    let listing =
+        output(&mut git).map_err(|cause| format!("cannot read {}: {cause}", source.url))?;
     let head = listing
         .lines()
         .filter_map(|line| line.split_once('\t'))
@@ -63,8 +84,19 @@ pub(crate) fn check_out(
 ) -> Result<(), String> {
     let branch = format!("refs/heads/{}", repository.source.branch);
     // The branch may have advanced since the commit was resolved.
-    let fetch = ["fetch", "-q", "--depth=100", "--", &repository.source.url, &branch];
-    for args in [&["init", "-q", "-b", "main"][..], &fetch, &["checkout", "-q", "--detach", commit]] {
+    let fetch = [
+        "fetch",
+        "-q",
+        "--depth=100",
+        "--",
+        &repository.source.url,
+        &branch,
+    ];
+    for args in [
+        &["init", "-q", "-b", "main"][..],
+        &fetch,
+        &["checkout", "-q", "--detach", commit],
+    ] {
         let mut git = command("git");
         authenticate(git.args(args), repository);
         step::run(git, FETCH_TIMEOUT, log).map_err(|cause| format!("git {}: {cause}", args[0]))?;
@@ -83,5 +115,12 @@ pub fn commit_of(dir: &Path) -> Result<(Provenance, bool), String> {
         .and_then(|it| Timestamp::from_second(it).ok())
         .ok_or("the commit has no valid time")?;
     let is_modified = !git(&["status", "--porcelain", "--untracked-files=no", "."])?.is_empty();
-    Ok((Provenance { commit: commit.to_owned(), committed_at, image: None }, is_modified))
+    Ok((
+        Provenance {
+            commit: commit.to_owned(),
+            committed_at,
+            image: None,
+        },
+        is_modified,
+    ))
 }

@@ -21,7 +21,10 @@ impl Mask {
         for secret in secrets {
             // The last characters of an encoding depend on what follows the secret.
             let whole_groups = &secret.as_bytes()[..secret.len() / 3 * 3];
-            patterns.extend([BASE64_NOPAD.encode(whole_groups), HEXLOWER.encode(secret.as_bytes())]);
+            patterns.extend([
+                BASE64_NOPAD.encode(whole_groups),
+                HEXLOWER.encode(secret.as_bytes()),
+            ]);
             patterns.extend(secret.lines().map(|line| line.trim().to_owned()));
         }
         patterns.retain(|pattern| !pattern.is_empty());
@@ -30,7 +33,9 @@ impl Mask {
     }
 
     pub(crate) fn apply(&self, text: &str) -> String {
-        self.0.iter().fold(text.to_owned(), |text, pattern| text.replace(pattern, "***"))
+        self.0.iter().fold(text.to_owned(), |text, pattern| {
+            text.replace(pattern, "***")
+        })
     }
 }
 
@@ -44,7 +49,10 @@ pub(crate) struct Log {
 
 impl Log {
     pub(crate) fn new(file: File, mask: Mask) -> Self {
-        Self { file: Arc::new(Mutex::new((file, 0))), mask }
+        Self {
+            file: Arc::new(Mutex::new((file, 0))),
+            mask,
+        }
     }
 
     pub(crate) fn line(&self, text: &str) {
@@ -52,8 +60,11 @@ impl Log {
         if *length <= LOG_BYTES_MAX {
             let text = self.mask.apply(text) + "\n";
             *length += text.len();
-            let notice =
-                if *length > LOG_BYTES_MAX { "[the log exceeds 16 MiB; the rest is omitted]\n" } else { "" };
+            let notice = if *length > LOG_BYTES_MAX {
+                "[the log exceeds 16 MiB; the rest is omitted]\n"
+            } else {
+                ""
+            };
             // A full disk fails the steps or the package.
             let _ = file.write_all((text + notice).as_bytes());
         }
@@ -62,7 +73,10 @@ impl Log {
     /// Copies a program's output until it ends.
     pub(crate) fn copy(&self, output: impl Read) {
         let (mut reader, mut line) = (BufReader::new(output), Vec::new());
-        while let Ok(length @ 1..) = (&mut reader).take(LINE_BYTES_MAX).read_until(b'\n', &mut line) {
+        while let Ok(length @ 1..) = (&mut reader)
+            .take(LINE_BYTES_MAX)
+            .read_until(b'\n', &mut line)
+        {
             if length as u64 == LINE_BYTES_MAX && !line.ends_with(b"\n") {
                 let _ = reader.skip_until(b'\n');
                 line = b"[a line of more than 64 KiB is omitted]".to_vec();

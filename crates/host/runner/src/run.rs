@@ -28,8 +28,8 @@ const TASKS_MAX: u64 = 4_096;
 
 /// Runs the job on standard input. The failure of a build is recorded in its progress, and is not an error.
 pub fn main() -> Result<(), String> {
-    let job: Job =
-        serde_json::from_reader(io::stdin().lock()).map_err(|error| format!("invalid job: {error}"))?;
+    let job: Job = serde_json::from_reader(io::stdin().lock())
+        .map_err(|error| format!("invalid job: {error}"))?;
     let failed = |error: io::Error| format!("cannot prepare {}: {error}", job.dir.display());
     let (dir, request) = match &job.task {
         Task::Build(dir, request) => (dir, request),
@@ -39,15 +39,33 @@ pub fn main() -> Result<(), String> {
             return writeln!(io::stdout(), "{commit}").map_err(failed);
         }
     };
-    let [log, progress_file, package] =
-        [LOG_FILE, PROGRESS_FILE, PACKAGE_FILE].map(|name| File::create(dir.join(name)).map_err(failed));
-    let mask =
-        Mask::new(request.secrets.values().chain(&request.repository.token).map(|secret| secret.0.as_str()));
+    let [log, progress_file, package] = [LOG_FILE, PROGRESS_FILE, PACKAGE_FILE]
+        .map(|name| File::create(dir.join(name)).map_err(failed));
+    let mask = Mask::new(
+        request
+            .secrets
+            .values()
+            .chain(&request.repository.token)
+            .map(|secret| secret.0.as_str()),
+    );
     let (log, progress_file, package) = (Log::new(log?, mask), progress_file?, package?);
     let work = drop_privileges(&job).map_err(failed)?;
-    let project_dir =
-        work.join("source").join(request.repository.source.directory.as_deref().unwrap_or_default());
-    let mut run = Run { request, work, project_dir, log, progress_file, progress: BuildProgress::default() };
+    let project_dir = work.join("source").join(
+        request
+            .repository
+            .source
+            .directory
+            .as_deref()
+            .unwrap_or_default(),
+    );
+    let mut run = Run {
+        request,
+        work,
+        project_dir,
+        log,
+        progress_file,
+        progress: BuildProgress::default(),
+    };
     match run.execute(package) {
         Ok(()) => run.progress.is_packaged = true,
         Err(error) => {
@@ -73,10 +91,16 @@ fn drop_privileges(job: &Job) -> io::Result<PathBuf> {
             let path = job.dir.join("passwd");
             fs::write(&path, users)?;
             fs::set_permissions(&path, fs::Permissions::from_mode(files::MODE_PUBLIC))?;
-            Command::new("/usr/bin/mount").arg("--bind").arg(path).arg("/etc/passwd").output()?;
+            Command::new("/usr/bin/mount")
+                .arg("--bind")
+                .arg(path)
+                .arg("/etc/passwd")
+                .output()?;
         }
         setrlimit(Resource::RLIMIT_NPROC, TASKS_MAX, TASKS_MAX).or(Ok::<_, io::Error>(()))?;
-        setgroups(&[]).and_then(|()| setgid(Gid::from_raw(uid))).and_then(|()| setuid(Uid::from_raw(uid)))?;
+        setgroups(&[])
+            .and_then(|()| setgid(Gid::from_raw(uid)))
+            .and_then(|()| setuid(Uid::from_raw(uid)))?;
     }
     rustix::process::nice(NICENESS)?;
     Ok(work)
@@ -123,7 +147,10 @@ impl Run<'_> {
     ) -> Result<T, String> {
         let (started, index) = (Instant::now(), self.progress.steps.len());
         self.log.line(&format!("== {name}"));
-        self.progress.steps.push(BuildStepStatus { name: name.to_owned(), ..BuildStepStatus::default() });
+        self.progress.steps.push(BuildStepStatus {
+            name: name.to_owned(),
+            ..BuildStepStatus::default()
+        });
         self.save()?;
         let result = body(self).map_err(|cause| format!("step {name} failed: {cause}"))?;
         self.progress.steps[index].duration_ms = started.elapsed().as_millis().try_into().ok();
@@ -139,8 +166,12 @@ impl Run<'_> {
             .iter()
             .try_for_each(|step| self.step(&step.name, |run| run.script(step, &project)));
         let packaged = built.and_then(|()| {
-            let metadata = self.step("standards", |run| run.check_standards(&project, &mut outputs))?;
-            self.step("package", |run| pack(&run.project_dir, &project, &metadata, package))
+            let metadata = self.step("standards", |run| {
+                run.check_standards(&project, &mut outputs)
+            })?;
+            self.step("package", |run| {
+                pack(&run.project_dir, &project, &metadata, package)
+            })
         });
         self.move_cache(&project, false);
         packaged
@@ -149,35 +180,72 @@ impl Run<'_> {
     fn check_out(&mut self) -> Result<(Project, BuildOutputs), String> {
         for dir in ["source", "home", "tmp"].map(|name| self.work.join(name)) {
             // Some tools make their directories read-only.
-            let _ = Command::new("/usr/bin/chmod").args(["-Rf", "u+rwX"]).arg(&dir).output();
+            let _ = Command::new("/usr/bin/chmod")
+                .args(["-Rf", "u+rwX"])
+                .arg(&dir)
+                .output();
             files::remove_dir(&dir)
                 .and_then(|()| fs::create_dir(&dir))
                 .map_err(|error| format!("cannot empty {}: {error}", dir.display()))?;
         }
-        let (source, BuildRequest { repository, commit, .. }) = (self.work.join("source"), self.request);
-        git::check_out(|program| command(program, &self.work, &source), repository, commit, &self.log)?;
+        let (
+            source,
+            BuildRequest {
+                repository, commit, ..
+            },
+        ) = (self.work.join("source"), self.request);
+        git::check_out(
+            |program| command(program, &self.work, &source),
+            repository,
+            commit,
+            &self.log,
+        )?;
         self.log.line(&format!("commit {commit}"));
         let text = read_text(&self.project_dir.join(PROJECT_FILE))
             .map_err(|error| format!("cannot read {PROJECT_FILE}: {error}"))?;
-        let project = Project::parse(&text).map_err(|(_, cause)| format!("{PROJECT_FILE}: {cause}"))?;
+        let project =
+            Project::parse(&text).map_err(|(_, cause)| format!("{PROJECT_FILE}: {cause}"))?;
         let junit = project
             .pipeline
             .steps
             .iter()
             .filter_map(|step| Some(self.project_dir.join(step.junit.as_ref()?)))
             .collect();
-        let sbom = project.pipeline.sbom.as_ref().map(|path| self.project_dir.join(path));
-        Ok((project, BuildOutputs { provenance: git::commit_of(&source)?.0, junit, sbom }))
+        let sbom = project
+            .pipeline
+            .sbom
+            .as_ref()
+            .map(|path| self.project_dir.join(path));
+        Ok((
+            project,
+            BuildOutputs {
+                provenance: git::commit_of(&source)?.0,
+                junit,
+                sbom,
+            },
+        ))
     }
 
     /// Moves the cached directories into the project, or back. A cache that cannot be moved is only a miss.
     fn move_cache(&self, project: &Project, is_restore: bool) {
         for name in &project.pipeline.cache {
-            let (cached, used) = (self.work.join("cache").join(name), self.project_dir.join(name));
-            let (from, to) = if is_restore { (&cached, &used) } else { (&used, &cached) };
-            let is_moved = fs::create_dir_all(files::parent(to)).and_then(|()| fs::rename(from, to)).is_ok();
+            let (cached, used) = (
+                self.work.join("cache").join(name),
+                self.project_dir.join(name),
+            );
+            let (from, to) = if is_restore {
+                (&cached, &used)
+            } else {
+                (&used, &cached)
+            };
+            let is_moved = fs::create_dir_all(files::parent(to))
+                .and_then(|()| fs::rename(from, to))
+                .is_ok();
             if is_restore {
-                self.log.line(&format!("cache {}: {name}", if is_moved { "hit" } else { "miss" }));
+                self.log.line(&format!(
+                    "cache {}: {name}",
+                    if is_moved { "hit" } else { "miss" }
+                ));
             }
         }
     }
@@ -186,10 +254,19 @@ impl Run<'_> {
         let command = |program: &str| command(program, &self.work, &self.project_dir);
         let start = || {
             let migrations = Metadata(read_project(&self.project_dir)?).migrations()?;
-            Throwaway::start(command, &self.work.join("tmp/throwaway"), project, &migrations, &self.log)
+            Throwaway::start(
+                command,
+                &self.work.join("tmp/throwaway"),
+                project,
+                &migrations,
+                &self.log,
+            )
         };
         let throwaway = step.throwaway.then(start).transpose()?;
-        let report = step.junit.as_ref().map(|name| (name, self.project_dir.join(name)));
+        let report = step
+            .junit
+            .as_ref()
+            .map(|name| (name, self.project_dir.join(name)));
         // A report from the repository or the cache must not pass for this step's.
         report
             .iter()
@@ -200,10 +277,17 @@ impl Run<'_> {
             .args(["-ec", &step.run])
             .env("COMMIT", &self.request.commit)
             .envs(throwaway.iter().flat_map(|it| &it.env));
-        shell.envs(self.request.secrets.iter().map(|(name, secret)| (name, &secret.0)));
+        shell.envs(
+            self.request
+                .secrets
+                .iter()
+                .map(|(name, secret)| (name, &secret.0)),
+        );
         let outcome = step::run(shell, Duration::from_secs(step.timeout_s), &self.log);
         drop(throwaway);
-        let Some((name, path)) = report else { return outcome };
+        let Some((name, path)) = report else {
+            return outcome;
+        };
         let mut tests = TestSummary::default();
         let parsed = read_text(&path)
             .map_err(|error| error.to_string())
@@ -222,27 +306,60 @@ impl Run<'_> {
         }
     }
 
-    fn check_standards(&self, project: &Project, outputs: &mut BuildOutputs) -> Result<Metadata, String> {
-        if let Some((image, name)) = project.image.as_ref().zip(project.pipeline.image_digest.as_ref()) {
+    fn check_standards(
+        &self,
+        project: &Project,
+        outputs: &mut BuildOutputs,
+    ) -> Result<Metadata, String> {
+        if let Some((image, name)) = project
+            .image
+            .as_ref()
+            .zip(project.pipeline.image_digest.as_ref())
+        {
             let digest = read_text(&self.project_dir.join(name))
                 .map_err(|error| format!("cannot read {name}: {error}"))?;
             outputs.provenance.image = Some(format!("{image}@{}", digest.trim()));
         }
-        let (metadata, mut files) =
-            (Metadata::collect(&self.project_dir, project, outputs)?, read_project(&self.project_dir)?);
+        let (metadata, mut files) = (
+            Metadata::collect(&self.project_dir, project, outputs)?,
+            read_project(&self.project_dir)?,
+        );
         files.extend([metadata.sbom()?]);
-        let rulebook: Rulebook =
-            serde_json::from_value(self.request.rulebook.clone()).map_err(|error| error.to_string())?;
-        let (name, environment) =
-            (Some(self.request.repository.pipeline.clone()), self.request.environment.clone());
-        let subjects =
-            subjects_of_files(&files, &SourceOptions { name, environment, ..SourceOptions::default() });
+        let rulebook: Rulebook = serde_json::from_value(self.request.rulebook.clone())
+            .map_err(|error| error.to_string())?;
+        let (name, environment) = (
+            Some(self.request.repository.pipeline.clone()),
+            self.request.environment.clone(),
+        );
+        let subjects = subjects_of_files(
+            &files,
+            &SourceOptions {
+                name,
+                environment,
+                ..SourceOptions::default()
+            },
+        );
         let report = rulebook.check_project(&subjects, Timestamp::now());
-        for finding in report.findings.iter().filter(|finding| finding.reaches(Enforcement::Warn)) {
-            let severity = if finding.is_blocking() { "error" } else { "warning" };
-            self.log.line(&format!("{severity}: {finding}\n  remedy: {}", finding.remedy.en));
+        for finding in report
+            .findings
+            .iter()
+            .filter(|finding| finding.reaches(Enforcement::Warn))
+        {
+            let severity = if finding.is_blocking() {
+                "error"
+            } else {
+                "warning"
+            };
+            self.log.line(&format!(
+                "{severity}: {finding}\n  remedy: {}",
+                finding.remedy.en
+            ));
         }
-        self.log.line(&format!("{} checks, {} findings", report.checks, report.findings.len()));
+        self.log.line(&format!(
+            "{} checks, {} findings",
+            report.checks,
+            report.findings.len()
+        ));
         report
             .findings
             .iter()

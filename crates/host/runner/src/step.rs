@@ -24,8 +24,11 @@ pub(crate) struct ProcessGroup {
 
 impl ProcessGroup {
     pub(crate) fn start(mut command: Command, log: &Log) -> Result<Self, String> {
-        let (program, log, (ended, output_ended)) =
-            (command.get_program().display().to_string(), log.clone(), mpsc::channel());
+        let (program, log, (ended, output_ended)) = (
+            command.get_program().display().to_string(),
+            log.clone(),
+            mpsc::channel(),
+        );
         let start = move || {
             let (reader, writer) = io::pipe()?;
             let child = command
@@ -38,7 +41,10 @@ impl ProcessGroup {
                 log.copy(reader);
                 ended.send(())
             })?;
-            Ok(Self { child, output_ended })
+            Ok(Self {
+                child,
+                output_ended,
+            })
         };
         start().map_err(|error: io::Error| format!("cannot start {program}: {error}"))
     }
@@ -47,7 +53,10 @@ impl ProcessGroup {
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
         // These fail only if the group has already ended.
-        let _ = killpg(Pid::from_raw(self.child.id().cast_signed()), Signal::SIGKILL);
+        let _ = killpg(
+            Pid::from_raw(self.child.id().cast_signed()),
+            Signal::SIGKILL,
+        );
         let _ = self.child.wait();
         let _ = self.output_ended.recv_timeout(OUTPUT_TIMEOUT);
     }
@@ -61,7 +70,10 @@ pub(crate) fn run(command: Command, timeout: Duration, log: &Log) -> Result<(), 
             Some(status) if status.success() => return Ok(()),
             Some(status) => return Err(format!("it ended with {status}")),
             None if started.elapsed() > timeout => {
-                return Err(format!("it was killed after its timeout of {} s", timeout.as_secs()));
+                return Err(format!(
+                    "it was killed after its timeout of {} s",
+                    timeout.as_secs()
+                ));
             }
             None => thread::sleep(POLL_INTERVAL),
         }

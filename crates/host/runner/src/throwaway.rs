@@ -26,8 +26,11 @@ pub(crate) struct Throwaway<'a, F> {
 }
 
 fn free_port() -> Result<String, String> {
-    let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|listener| listener.local_addr());
-    address.map(|it| it.port().to_string()).map_err(|error| format!("no port is free: {error}"))
+    let address =
+        TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|listener| listener.local_addr());
+    address
+        .map(|it| it.port().to_string())
+        .map_err(|error| format!("no port is free: {error}"))
 }
 
 /// The programs of the newest PostgreSQL that Debian has installed.
@@ -37,13 +40,18 @@ fn postgres_dir() -> PathBuf {
         .flatten()
         .flatten()
         .map(|entry| entry.path().join("bin"));
-    versions.filter(|dir| dir.join("initdb").exists()).max().unwrap_or_default()
+    versions
+        .filter(|dir| dir.join("initdb").exists())
+        .max()
+        .unwrap_or_default()
 }
 
 /// Writes a file, and returns its path.
 fn write(dir: &Path, name: &str, text: &str) -> Result<String, String> {
     let path = dir.join(name);
-    fs::write(&path, text).map(|()| path.display().to_string()).map_err(|error| error.to_string())
+    fs::write(&path, text)
+        .map(|()| path.display().to_string())
+        .map_err(|error| error.to_string())
 }
 
 impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
@@ -56,10 +64,17 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
         log: &'a Log,
     ) -> Result<Self, String> {
         let (mut this, password) = (
-            Self { command, log, processes: Vec::new(), env: BTreeMap::new() },
+            Self {
+                command,
+                log,
+                processes: Vec::new(),
+                env: BTreeMap::new(),
+            },
             uuid::Uuid::new_v4().to_string(),
         );
-        files::remove_dir(dir).and_then(|()| fs::create_dir(dir)).map_err(|error| error.to_string())?;
+        files::remove_dir(dir)
+            .and_then(|()| fs::create_dir(dir))
+            .map_err(|error| error.to_string())?;
         if project.database {
             this.start_database(dir, &password, migrations)?;
         }
@@ -73,50 +88,121 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
                 ),
             )?;
             this.serve(
-                if Path::new("/usr/bin/valkey-server").exists() { "valkey-server" } else { "redis-server" },
+                if Path::new("/usr/bin/valkey-server").exists() {
+                    "valkey-server"
+                } else {
+                    "redis-server"
+                },
                 &[&config],
                 &port,
             )?;
-            this.env.insert("REDIS_URL", format!("redis://:{password}@127.0.0.1:{port}"));
+            this.env
+                .insert("REDIS_URL", format!("redis://:{password}@127.0.0.1:{port}"));
         }
-        let (port, settings, template) =
-            (free_port()?, write(dir, "settings.json", "{}")?, project.template());
+        let (port, settings, template) = (
+            free_port()?,
+            write(dir, "settings.json", "{}")?,
+            project.template(),
+        );
         this.env.extend([
             ("HOST", "127.0.0.1".to_owned()),
             ("PORT", port.clone()),
             ("APP_URL", format!("http://127.0.0.1:{port}")),
         ]);
-        this.env.extend([("CONFIG_FILE", settings.clone()), ("SECRETS_FILE", settings)]);
-        let variables = template.env.iter().map(|(name, value)| format!("{name}={value}"));
+        this.env.extend([
+            ("CONFIG_FILE", settings.clone()),
+            ("SECRETS_FILE", settings),
+        ]);
+        let variables = template
+            .env
+            .iter()
+            .map(|(name, value)| format!("{name}={value}"));
         let words: Vec<String> = variables
             .chain([template.command.clone()])
-            .chain(template.args.iter().map(|arg| arg.replace("$(PORT)", &port)))
+            .chain(
+                template
+                    .args
+                    .iter()
+                    .map(|arg| arg.replace("$(PORT)", &port)),
+            )
             .collect();
-        this.serve("env", &words.iter().map(String::as_str).collect::<Vec<_>>(), &port)?;
+        this.serve(
+            "env",
+            &words.iter().map(String::as_str).collect::<Vec<_>>(),
+            &port,
+        )?;
         Ok(this)
     }
 
-    fn start_database(&mut self, dir: &Path, password: &str, migrations: &[Migration]) -> Result<(), String> {
+    fn start_database(
+        &mut self,
+        dir: &Path,
+        password: &str,
+        migrations: &[Migration],
+    ) -> Result<(), String> {
         let (port, data) = (free_port()?, dir.join("postgres").display().to_string());
         let program = |name: &str| postgres_dir().join(name).display().to_string();
         let password_file = format!("--pwfile={}", write(dir, "password", password)?);
-        let args = ["-D", &data, "-Uapp", "-Ascram-sha-256", "-N", "--no-instructions", &password_file];
-        self.run("sh", &[&["-c", r#""$0" "$@" > /dev/null"#, &program("initdb")], &args[..]].concat())?;
-        let args = ["-D", &data, "-p", &port, "-k", "", "-h127.0.0.1", "-F", "--log-min-messages=fatal"];
+        let args = [
+            "-D",
+            &data,
+            "-Uapp",
+            "-Ascram-sha-256",
+            "-N",
+            "--no-instructions",
+            &password_file,
+        ];
+        self.run(
+            "sh",
+            &[
+                &["-c", r#""$0" "$@" > /dev/null"#, &program("initdb")],
+                &args[..],
+            ]
+            .concat(),
+        )?;
+        let args = [
+            "-D",
+            &data,
+            "-p",
+            &port,
+            "-k",
+            "",
+            "-h127.0.0.1",
+            "-F",
+            "--log-min-messages=fatal",
+        ];
         self.serve(&program("postgres"), &args, &port)?;
         let ready = format!("{} -qh 127.0.0.1 -p {port}", program("pg_isready"));
-        self.run("sh", &["-c", &format!("until {ready}; do sleep 0.05; done")])?;
+        self.run(
+            "sh",
+            &["-c", &format!("until {ready}; do sleep 0.05; done")],
+        )?;
         self.env.insert("PGPASSWORD", password.to_owned());
         for migration in migrations {
             let file = write(dir, &format!("{}.sql", migration.version), &migration.sql)?;
-            let mode = if migration.is_transactional() { "-qX1" } else { "-qX" };
-            let args =
-                [mode, "-vON_ERROR_STOP=1", "-h127.0.0.1", "-p", &port, "-Uapp", "-f", &file, "postgres"];
+            let mode = if migration.is_transactional() {
+                "-qX1"
+            } else {
+                "-qX"
+            };
+            let args = [
+                mode,
+                "-vON_ERROR_STOP=1",
+                "-h127.0.0.1",
+                "-p",
+                &port,
+                "-Uapp",
+                "-f",
+                &file,
+                "postgres",
+            ];
             self.run(&program("psql"), &args)?;
         }
-        let jdbc_url = format!("jdbc:postgresql://127.0.0.1:{port}/postgres?user=app&password={password}");
+        let jdbc_url =
+            format!("jdbc:postgresql://127.0.0.1:{port}/postgres?user=app&password={password}");
         let url = format!("postgresql://app:{password}@127.0.0.1:{port}/postgres");
-        self.env.extend([("DATABASE_URL", url), ("JDBC_DATABASE_URL", jdbc_url)]);
+        self.env
+            .extend([("DATABASE_URL", url), ("JDBC_DATABASE_URL", jdbc_url)]);
         Ok(())
     }
 
@@ -133,11 +219,16 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
 
     /// Starts a server, and waits until it listens.
     fn serve(&mut self, program: &str, args: &[&str], port: &str) -> Result<(), String> {
-        let (mut group, started) =
-            (ProcessGroup::start(self.command(program, args), self.log)?, Instant::now());
+        let (mut group, started) = (
+            ProcessGroup::start(self.command(program, args), self.log)?,
+            Instant::now(),
+        );
         while TcpStream::connect(format!("127.0.0.1:{port}")).is_err() {
             if started.elapsed() > START_TIMEOUT || !matches!(group.child.try_wait(), Ok(None)) {
-                return Err(format!("`{program} {}` did not start listening", args.join(" ")));
+                return Err(format!(
+                    "`{program} {}` did not start listening",
+                    args.join(" ")
+                ));
             }
             std::thread::sleep(POLL_INTERVAL);
         }

@@ -19,12 +19,19 @@ const RECONCILE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs the collector until `shutdown`. If it is killed, its child processes keep running and the next
 /// collector adopts them.
-pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result<(), TelemetryError> {
+pub async fn run(
+    options: Options,
+    shutdown: impl Future<Output = ()>,
+) -> Result<(), TelemetryError> {
     let dc_dir = options.data.join("dc").join(options.dc.as_str());
     let mut engines = Engines::prepare(&options, &dc_dir)?;
     let mut pipeline = LogPipeline::open(&dc_dir)?;
     let (external, configured) = watch::channel(None);
-    let servers = Servers { local: engines.backends(), external: configured, logs: pipeline.logs().clone() };
+    let servers = Servers {
+        local: engines.backends(),
+        external: configured,
+        logs: pipeline.logs().clone(),
+    };
     let serving = server::listen(&options, &dc_dir, servers).await?;
     let cache = dc_dir.join(RESOURCE_CACHE);
     tokio::select! {
@@ -50,11 +57,14 @@ async fn reconcile(
         tick.tick().await;
         match Inventory::read(cache) {
             Ok(inventory) => {
-                let configured =
-                    inventory.data_center(&options.dc).and_then(|spec| spec.telemetry.metrics.clone());
+                let configured = inventory
+                    .data_center(&options.dc)
+                    .and_then(|spec| spec.telemetry.metrics.clone());
                 if configured != metrics {
                     external.send_replace(
-                        configured.as_ref().and_then(|configured| external_backend(options, configured)),
+                        configured
+                            .as_ref()
+                            .and_then(|configured| external_backend(options, configured)),
                     );
                     metrics = configured;
                 }
@@ -65,7 +75,9 @@ async fn reconcile(
                     engines.stop().await;
                 }
             }
-            Err(error) => tracing::warn!(path = %cache.display(), %error, "cannot read the resource cache"),
+            Err(error) => {
+                tracing::warn!(path = %cache.display(), %error, "cannot read the resource cache")
+            }
         }
     }
 }
@@ -75,7 +87,14 @@ fn external_backend(options: &Options, metrics: &MetricsSpec) -> Option<Backend>
     let base = metrics.query.clone()?;
     let client = external_client(options, metrics.ca_file.as_deref());
     let client = client.inspect_err(|reason| {
-        tracing::warn!(reason, base, "cannot use the external metrics server; querying locally");
+        tracing::warn!(
+            reason,
+            base,
+            "cannot use the external metrics server; querying locally"
+        );
     });
-    Some(Backend { client: client.ok()?, base })
+    Some(Backend {
+        client: client.ok()?,
+        base,
+    })
 }

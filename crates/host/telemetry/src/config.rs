@@ -86,22 +86,34 @@ pub(crate) fn prometheus(
         jobs.push(job);
     }
     // A Pod's certificate does not list its address.
-    for application in inventory.applications.iter().filter(|it| !it.status.endpoints.is_empty()) {
-        for job in jobs.iter_mut().filter(|job| job["job_name"] == application.name()) {
+    for application in inventory
+        .applications
+        .iter()
+        .filter(|it| !it.status.endpoints.is_empty())
+    {
+        for job in jobs
+            .iter_mut()
+            .filter(|job| job["job_name"] == application.name())
+        {
             job["tls_config"]["server_name"] = json!(application_dns_name(application.name()));
         }
     }
-    let engines =
-        [("prometheus", local.metrics), ("history", local.long_term), ("alertmanager", local.alerts)];
+    let engines = [
+        ("prometheus", local.metrics),
+        ("history", local.long_term),
+        ("alertmanager", local.alerts),
+    ];
     jobs.extend(engines.map(|(process, address)| engine_job(dc, process, address, files.private)));
     jobs.extend(data_centers_job(dc, inventory, files.identity));
     jobs.extend(etcd_job(dc, members, files.identity));
     let url = |address: SocketAddr| format!("https://{address}/api/v1/write");
     let others = inventory.others(dc).into_iter();
-    let mut remote_writes: Vec<Value> =
-        others.map(|(name, address)| remote_write(dc, name, &url(address), &tls(files.identity))).collect();
-    if let Some(external) =
-        inventory.data_center(dc).and_then(|data_center| data_center.telemetry.metrics.as_ref())
+    let mut remote_writes: Vec<Value> = others
+        .map(|(name, address)| remote_write(dc, name, &url(address), &tls(files.identity)))
+        .collect();
+    if let Some(external) = inventory
+        .data_center(dc)
+        .and_then(|data_center| data_center.telemetry.metrics.as_ref())
         && let Some(url) = &external.remote_write
     {
         // The external server may require our client certificate.
@@ -141,7 +153,8 @@ pub(crate) fn long_term(interval: Duration, metrics: SocketAddr, private: &Path)
 /// hours.
 pub(crate) fn alertmanager(telemetry: &TelemetrySpec) -> Value {
     let route = |severity: &String| {
-        let mut route = json!({"matchers": [format!("severity={severity:?}")], "receiver": severity});
+        let mut route =
+            json!({"matchers": [format!("severity={severity:?}")], "receiver": severity});
         if severity == HEARTBEAT {
             // Shorter than the one-minute group interval, so that every interval notifies.
             route["group_wait"] = json!("0s");
@@ -298,14 +311,24 @@ mod tests {
             rules: Path::new("/o/rules.yml"),
         };
         let local = Addresses::after("127.0.11.1:7300".parse().unwrap());
-        prometheus(&dc(name), &inventory(), &["127.0.1.1:7000".parse().unwrap()], &members, local, files)
+        prometheus(
+            &dc(name),
+            &inventory(),
+            &["127.0.1.1:7000".parse().unwrap()],
+            &members,
+            local,
+            files,
+        )
     }
 
     #[test]
     fn scrapes_every_process_with_labels() {
         let generated = generate("a");
         let jobs = generated["scrape_configs"].as_array().unwrap();
-        let names: Vec<&str> = jobs.iter().map(|job| job["job_name"].as_str().unwrap()).collect();
+        let names: Vec<&str> = jobs
+            .iter()
+            .map(|job| job["job_name"].as_str().unwrap())
+            .collect();
         assert_eq!(
             names,
             [
@@ -324,7 +347,8 @@ mod tests {
         let expected = json!([{"targets": ["127.0.11.1:8100", "127.0.11.1:8101"], "labels": {"dc": "a", "process": "shop", "revision": "0"}}]);
         assert_eq!(jobs[3]["static_configs"], expected);
         assert!(
-            jobs.iter().all(|job| job["scheme"] == "https" && job["tls_config"]["cert_file"].is_string())
+            jobs.iter()
+                .all(|job| job["scheme"] == "https" && job["tls_config"]["cert_file"].is_string())
         );
     }
 
@@ -339,9 +363,15 @@ mod tests {
             .map(|target| &target["labels"]["target_dc"])
             .collect();
         assert_eq!(data_centers, ["a", "w"]);
-        assert_eq!(store["static_configs"][1]["targets"], json!(["127.0.31.1:2379"]));
+        assert_eq!(
+            store["static_configs"][1]["targets"],
+            json!(["127.0.31.1:2379"])
+        );
         assert_eq!(store["tls_config"]["cert_file"], "/i/store.pem");
-        assert!(jobs_of("b").iter().all(|job| job["job_name"] != "etcd"), "b has no etcd certificate");
+        assert!(
+            jobs_of("b").iter().all(|job| job["job_name"] != "etcd"),
+            "b has no etcd certificate"
+        );
     }
 
     #[test]
@@ -365,10 +395,19 @@ mod tests {
                     "repeat_interval": "50s"},
                 {"matchers": ["severity=\"warning\""], "receiver": "warning"}])
         );
-        assert_eq!(config["receivers"][1]["webhook_configs"][0]["url"], "https://pager/x");
+        assert_eq!(
+            config["receivers"][1]["webhook_configs"][0]["url"],
+            "https://pager/x"
+        );
         let beat = &config["receivers"][2]["webhook_configs"][0];
-        assert_eq!(*beat, json!({"url": "https://beat/x", "send_resolved": false}));
+        assert_eq!(
+            *beat,
+            json!({"url": "https://beat/x", "send_resolved": false})
+        );
         let mail = &config["receivers"][3]["email_configs"][0];
-        assert_eq!((&mail["to"], &mail["require_tls"]), (&json!("li@shop.example"), &json!(true)));
+        assert_eq!(
+            (&mail["to"], &mail["require_tls"]),
+            (&json!("li@shop.example"), &json!(true))
+        );
     }
 }

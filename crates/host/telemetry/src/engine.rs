@@ -36,7 +36,9 @@ impl Program {
     fn locate(&self) -> PathBuf {
         let installed = Path::new(self.path);
         let bundled = std::env::current_exe().ok().zip(installed.file_name());
-        let bundled = bundled.map(|(own, name)| own.with_file_name(name)).filter(|path| path.exists());
+        let bundled = bundled
+            .map(|(own, name)| own.with_file_name(name))
+            .filter(|path| path.exists());
         bundled.unwrap_or_else(|| installed.to_owned())
     }
 }
@@ -63,20 +65,41 @@ pub(crate) struct Engine {
 
 impl Engine {
     /// Does not start the process.
-    pub(crate) fn new(program: Program, ca: &PrivateCa, address: SocketAddr, dc_dir: &Path) -> Self {
+    pub(crate) fn new(
+        program: Program,
+        ca: &PrivateCa,
+        address: SocketAddr,
+        dc_dir: &Path,
+    ) -> Self {
         let (ca, dc_dir) = (ca.clone(), dc_dir.to_owned());
-        Self { program, ca, address, dc_dir, running: None, configured: None, missing: false }
+        Self {
+            program,
+            ca,
+            address,
+            dc_dir,
+            running: None,
+            configured: None,
+            missing: false,
+        }
     }
 
     pub(crate) fn backend(&self) -> Backend {
-        Backend { client: self.ca.client.clone(), base: format!("https://{}", self.address) }
+        Backend {
+            client: self.ca.client.clone(),
+            base: format!("https://{}", self.address),
+        }
     }
 
     /// Ensures that the process runs with these arguments and this configuration.
     pub(crate) async fn apply(&mut self, args: Vec<String>, config: &Value) {
         if !self.program.locate().exists() {
             if !self.missing {
-                let Program { path, impact, package, .. } = self.program;
+                let Program {
+                    path,
+                    impact,
+                    package,
+                    ..
+                } = self.program;
                 tracing::error!("{path} is missing, so {impact}; run apt-get install {package}");
             }
             self.missing = true;
@@ -86,7 +109,11 @@ impl Engine {
         if is_new && let Err(error) = write(&self.config_file(), &config.to_string()) {
             return tracing::warn!(%error, "cannot write the configuration");
         }
-        if self.running.as_ref().is_none_or(|(running, _)| *running != args) {
+        if self
+            .running
+            .as_ref()
+            .is_none_or(|(running, _)| *running != args)
+        {
             self.stop().await;
             let supervisor = ProcessSupervisor::start(self.spec(&args), self.ca.client.clone());
             self.running = Some((args, supervisor));
@@ -99,7 +126,13 @@ impl Engine {
     /// Reloads the configuration, which is stale in an adopted process. The next `apply` retries a failure.
     async fn reload(&mut self, config: &Value) {
         let url = format!("https://{}/-/reload", self.address);
-        let result = self.ca.client.post(url).timeout(RELOAD_TIMEOUT).send().await;
+        let result = self
+            .ca
+            .client
+            .post(url)
+            .timeout(RELOAD_TIMEOUT)
+            .send()
+            .await;
         match result.and_then(reqwest::Response::error_for_status) {
             Ok(_) => self.configured = Some(config.clone()),
             Err(error) => {
@@ -115,7 +148,9 @@ impl Engine {
     }
 
     fn config_file(&self) -> PathBuf {
-        self.dc_dir.join("telemetry").join(format!("{}.yml", self.program.name))
+        self.dc_dir
+            .join("telemetry")
+            .join(format!("{}.yml", self.program.name))
     }
 
     fn spec(&self, args: &[String]) -> Spec {

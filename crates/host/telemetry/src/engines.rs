@@ -32,7 +32,11 @@ const METRICS: Program = Program {
     impact: "metrics are not collected",
     package: "prometheus",
 };
-const LONG_TERM: Program = Program { name: "history", impact: "long-term metrics are not stored", ..METRICS };
+const LONG_TERM: Program = Program {
+    name: "history",
+    impact: "long-term metrics are not stored",
+    ..METRICS
+};
 const ALERTS: Program = Program {
     name: "alertmanager",
     path: "/usr/bin/prometheus-alertmanager",
@@ -63,10 +67,16 @@ impl Engines {
     pub(crate) fn prepare(options: &Options, dc_dir: &Path) -> Result<Self, TelemetryError> {
         let dir = dc_dir.join("telemetry");
         let result = std::fs::create_dir_all(&dir);
-        result.map_err(|source| TelemetryError::File { path: dir.clone(), source })?;
+        result.map_err(|source| TelemetryError::File {
+            path: dir.clone(),
+            source,
+        })?;
         let ca = PrivateCa::generate(&dir, &options.dc, &options.identity, options.listen.ip())?;
         write(&dir.join("rules.yml"), include_str!("../rules/alerts.yml"))?;
-        write(&dir.join("peers.yml"), &config::peers(&options.identity_file).to_string())?;
+        write(
+            &dir.join("peers.yml"),
+            &config::peers(&options.identity_file).to_string(),
+        )?;
         let addresses = Addresses::after(options.listen);
         let engine = |program, address| Engine::new(program, &ca, address, dc_dir);
         Ok(Self {
@@ -89,27 +99,51 @@ impl Engines {
 
     /// Reconciles the processes with the inventory, once it contains this data center.
     pub(crate) async fn apply(&mut self, options: &Options, inventory: &Inventory) {
-        let Some(data_center) = inventory.data_center(&options.dc) else { return };
+        let Some(data_center) = inventory.data_center(&options.dc) else {
+            return;
+        };
         let (ca, rules) = (self.ca.identity(), self.dir.join("rules.yml"));
-        let files = Files { identity: &options.identity_file, private: &ca, rules: &rules };
-        let Options { dc, control, members, .. } = options;
+        let files = Files {
+            identity: &options.identity_file,
+            private: &ca,
+            rules: &rules,
+        };
+        let Options {
+            dc,
+            control,
+            members,
+            ..
+        } = options;
         let metrics = config::prometheus(dc, inventory, control, members, self.addresses, files);
         let receiving = ["--web.enable-remote-write-receiver".to_owned()];
-        let args =
-            self.prometheus_args("metrics", RETENTION_DAYS, RETENTION_SIZE).into_iter().chain(receiving);
+        let args = self
+            .prometheus_args("metrics", RETENTION_DAYS, RETENTION_SIZE)
+            .into_iter()
+            .chain(receiving);
         self.metrics.apply(args.collect(), &metrics).await;
         let alerting = config::alertmanager(&data_center.telemetry);
         let args = self.alertmanager_args(inventory.others(&options.dc).values());
         self.alerts.apply(args, &alerting).await;
-        let mut args = self.prometheus_args("history", LONG_TERM_RETENTION_DAYS, LONG_TERM_RETENTION_SIZE);
+        let mut args = self.prometheus_args(
+            "history",
+            LONG_TERM_RETENTION_DAYS,
+            LONG_TERM_RETENTION_SIZE,
+        );
         args.push(format!("--query.lookback-delta={LONG_TERM_LOOKBACK}"));
         self.long_term
-            .apply(args, &config::long_term(options.long_term_interval, self.addresses.metrics, &ca))
+            .apply(
+                args,
+                &config::long_term(options.long_term_interval, self.addresses.metrics, &ca),
+            )
             .await;
     }
 
     pub(crate) async fn stop(&mut self) {
-        tokio::join!(self.metrics.stop(), self.long_term.stop(), self.alerts.stop());
+        tokio::join!(
+            self.metrics.stop(),
+            self.long_term.stop(),
+            self.alerts.stop()
+        );
     }
 
     fn prometheus_args(&self, dir: &str, days: u32, disk: &str) -> Vec<String> {
@@ -129,9 +163,14 @@ impl Engines {
         let mut args = vec![
             format!("--storage.path={}", self.dir.join("alerts").display()),
             format!("--cluster.listen-address={}", self.addresses.alerts_peers),
-            format!("--cluster.tls-config={}", self.dir.join("peers.yml").display()),
+            format!(
+                "--cluster.tls-config={}",
+                self.dir.join("peers.yml").display()
+            ),
         ];
-        args.extend(others.map(|other| format!("--cluster.peer={}", Addresses::after(*other).alerts_peers)));
+        args.extend(
+            others.map(|other| format!("--cluster.peer={}", Addresses::after(*other).alerts_peers)),
+        );
         args
     }
 }

@@ -15,7 +15,9 @@ pub(crate) fn collect() -> Vec<MetricFamily> {
     let collectors: [fn() -> ProcResult<Vec<MetricFamily>>; 7] =
         [cpus, load, memory, disks, file_systems, network, tcp];
     let read = |collector: &fn() -> ProcResult<Vec<MetricFamily>>| {
-        collector().inspect_err(|error| tracing::debug!(%error, "cannot read host metrics")).ok()
+        collector()
+            .inspect_err(|error| tracing::debug!(%error, "cannot read host metrics"))
+            .ok()
     };
     collectors.iter().filter_map(read).flatten().collect()
 }
@@ -41,7 +43,10 @@ fn cpus() -> ProcResult<Vec<MetricFamily>> {
         ];
         for (mode, ms) in modes {
             let Some(ms) = ms else { continue };
-            seconds.add(vec![("cpu", cpu.to_string()), ("mode", mode.to_owned())], float(ms) / MILLISECONDS);
+            seconds.add(
+                vec![("cpu", cpu.to_string()), ("mode", mode.to_owned())],
+                float(ms) / MILLISECONDS,
+            );
         }
     }
     let boot = MetricFamily::gauge("node_boot_time_seconds", "Boot time in Unix seconds")
@@ -54,7 +59,8 @@ fn load() -> ProcResult<Vec<MetricFamily>> {
     Ok(vec![
         MetricFamily::gauge("node_load1", "1-minute load average").with_value(load.one.into()),
         MetricFamily::gauge("node_load5", "5-minute load average").with_value(load.five.into()),
-        MetricFamily::gauge("node_load15", "15-minute load average").with_value(load.fifteen.into()),
+        MetricFamily::gauge("node_load15", "15-minute load average")
+            .with_value(load.fifteen.into()),
     ])
 }
 
@@ -62,7 +68,11 @@ fn memory() -> ProcResult<Vec<MetricFamily>> {
     let memory = procfs::Meminfo::current()?;
     let gauge = |name, help, bytes| MetricFamily::gauge(name, help).with_value(float(bytes));
     let mut metrics = vec![
-        gauge("node_memory_MemTotal_bytes", "Total memory", memory.mem_total),
+        gauge(
+            "node_memory_MemTotal_bytes",
+            "Total memory",
+            memory.mem_total,
+        ),
         gauge("node_memory_MemFree_bytes", "Free memory", memory.mem_free),
         gauge("node_memory_Cached_bytes", "Page cache", memory.cached),
         gauge("node_memory_Dirty_bytes", "Dirty pages", memory.dirty),
@@ -70,7 +80,9 @@ fn memory() -> ProcResult<Vec<MetricFamily>> {
         gauge("node_memory_SwapFree_bytes", "Free swap", memory.swap_free),
     ];
     let available = memory.mem_available;
-    metrics.extend(available.map(|bytes| gauge("node_memory_MemAvailable_bytes", "Available memory", bytes)));
+    metrics.extend(
+        available.map(|bytes| gauge("node_memory_MemAvailable_bytes", "Available memory", bytes)),
+    );
     Ok(metrics)
 }
 
@@ -82,7 +94,10 @@ fn disks() -> ProcResult<Vec<MetricFamily>> {
     let mut reading = MetricFamily::counter("node_disk_read_time_seconds", "Time spent reading");
     let mut writing = MetricFamily::counter("node_disk_write_time_seconds", "Time spent writing");
     let mut busy = MetricFamily::counter("node_disk_io_time_seconds", "Time spent doing IO");
-    for disk in procfs::diskstats()?.iter().filter(|disk| disk.reads + disk.writes > 0) {
+    for disk in procfs::diskstats()?
+        .iter()
+        .filter(|disk| disk.reads + disk.writes > 0)
+    {
         let device = || vec![("device", disk.name.clone())];
         read.add(device(), float(disk.sectors_read) * SECTOR);
         written.add(device(), float(disk.sectors_written) * SECTOR);
@@ -104,7 +119,9 @@ fn file_systems() -> ProcResult<Vec<MetricFamily>> {
         if !mount.fs_spec.starts_with("/dev/") || !seen.insert(mount.fs_spec.clone()) {
             continue;
         }
-        let Ok(disk) = statvfs(mount.fs_file.as_str()) else { continue };
+        let Ok(disk) = statvfs(mount.fs_file.as_str()) else {
+            continue;
+        };
         let labels = || {
             vec![
                 ("device", mount.fs_spec.clone()),
@@ -112,8 +129,14 @@ fn file_systems() -> ProcResult<Vec<MetricFamily>> {
                 ("mountpoint", mount.fs_file.clone()),
             ]
         };
-        size.add(labels(), float(disk.blocks().saturating_mul(disk.fragment_size())));
-        free.add(labels(), float(disk.blocks_available().saturating_mul(disk.fragment_size())));
+        size.add(
+            labels(),
+            float(disk.blocks().saturating_mul(disk.fragment_size())),
+        );
+        free.add(
+            labels(),
+            float(disk.blocks_available().saturating_mul(disk.fragment_size())),
+        );
     }
     Ok(vec![size, free])
 }
@@ -122,7 +145,8 @@ fn network() -> ProcResult<Vec<MetricFamily>> {
     let mut received = MetricFamily::counter("node_network_receive_bytes", "Bytes received");
     let mut sent = MetricFamily::counter("node_network_transmit_bytes", "Bytes sent");
     let mut receive_errors = MetricFamily::counter("node_network_receive_errs", "Receive errors");
-    let mut dropped = MetricFamily::counter("node_network_receive_drop", "Packets received and dropped");
+    let mut dropped =
+        MetricFamily::counter("node_network_receive_drop", "Packets received and dropped");
     let mut devices: Vec<_> = procfs::net::dev_status()?.into_values().collect();
     devices.sort_by(|one, other| one.name.cmp(&other.name));
     for device in devices {
@@ -143,9 +167,16 @@ fn tcp() -> ProcResult<Vec<MetricFamily>> {
     let counts: BTreeMap<&str, &str> = columns().zip(columns()).collect();
     let count = |name: &str| counts.get(name)?.parse::<u64>().ok().map(float);
     let open = MetricFamily::gauge("node_netstat_Tcp_CurrEstab", "Connections open");
-    let retransmitted = MetricFamily::counter("node_netstat_Tcp_RetransSegs", "Retransmitted segments");
-    let result = [(open, count("CurrEstab")), (retransmitted, count("RetransSegs"))];
-    Ok(result.into_iter().filter_map(|(family, count)| Some(family.with_value(count?))).collect())
+    let retransmitted =
+        MetricFamily::counter("node_netstat_Tcp_RetransSegs", "Retransmitted segments");
+    let result = [
+        (open, count("CurrEstab")),
+        (retransmitted, count("RetransSegs")),
+    ];
+    Ok(result
+        .into_iter()
+        .filter_map(|(family, count)| Some(family.with_value(count?)))
+        .collect())
 }
 
 #[cfg(test)]
@@ -163,7 +194,10 @@ mod tests {
             "node_netstat_Tcp_CurrEstab",
         ] {
             let result = metrics.iter().find(|family| family.name() == name);
-            assert!(result.is_some_and(|family| !family.series().is_empty()), "{name}");
+            assert!(
+                result.is_some_and(|family| !family.series().is_empty()),
+                "{name}"
+            );
         }
     }
 }

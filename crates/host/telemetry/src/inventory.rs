@@ -43,12 +43,18 @@ impl Inventory {
 
     /// The spec of a data center.
     pub(crate) fn data_center(&self, dc: &DcId) -> Option<&DataCenterSpec> {
-        self.data_centers.iter().find(|record| record.metadata.name == dc.as_str()).map(|record| &record.spec)
+        self.data_centers
+            .iter()
+            .find(|record| record.metadata.name == dc.as_str())
+            .map(|record| &record.spec)
     }
 
     /// The data center responsible for processes that belong to none.
     pub(crate) fn first(&self) -> Option<&str> {
-        self.data_centers.iter().map(|record| record.metadata.name.as_str()).min()
+        self.data_centers
+            .iter()
+            .map(|record| record.metadata.name.as_str())
+            .min()
     }
 
     /// Whether `host` runs the collector of `dc`. Any other host only ships logs and exports its own metrics.
@@ -58,16 +64,33 @@ impl Inventory {
 
     /// Collector addresses of the other data centers.
     pub(crate) fn others(&self, dc: &DcId) -> BTreeMap<&str, SocketAddr> {
-        let others = self.hosts.iter().map(|host| &host.spec.dc).filter(|other| *other != dc);
-        let collectors =
-            others.collect::<BTreeSet<_>>().into_iter().filter_map(|dc| host::collector(&self.hosts, dc));
-        collectors.map(|host| (host.spec.dc.as_str(), host.spec.telemetry_address())).collect()
+        let others = self
+            .hosts
+            .iter()
+            .map(|host| &host.spec.dc)
+            .filter(|other| *other != dc);
+        let collectors = others
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .filter_map(|dc| host::collector(&self.hosts, dc));
+        collectors
+            .map(|host| (host.spec.dc.as_str(), host.spec.telemetry_address()))
+            .collect()
     }
 
     /// Scrape targets on all hosts of a data center. A standalone control server is scraped only by the first data center.
     pub(crate) fn targets(&self, dc: &DcId, control: &[SocketAddr]) -> Vec<Target> {
-        let hosts = || self.hosts.iter().map(|host| &host.spec).filter(|host| host.dc == *dc);
-        let target = |process: &str, address| Target { process: process.to_owned(), address, revision: None };
+        let hosts = || {
+            self.hosts
+                .iter()
+                .map(|host| &host.spec)
+                .filter(|host| host.dc == *dc)
+        };
+        let target = |process: &str, address| Target {
+            process: process.to_owned(),
+            address,
+            revision: None,
+        };
         let mut targets = Vec::new();
         for host in hosts() {
             targets.extend([
@@ -76,23 +99,35 @@ impl Inventory {
                 target("telemetry", host.telemetry_address()),
             ]);
         }
-        let owner =
-            |address: &SocketAddr| self.hosts.iter().find(|host| host.spec.control_address() == *address);
+        let owner = |address: &SocketAddr| {
+            self.hosts
+                .iter()
+                .find(|host| host.spec.control_address() == *address)
+        };
         let local = control.iter().filter(|address| {
-            owner(address).map_or(self.first(), |host| Some(host.spec.dc.as_str())) == Some(dc.as_str())
+            owner(address).map_or(self.first(), |host| Some(host.spec.dc.as_str()))
+                == Some(dc.as_str())
         });
         targets.extend(local.map(|address| target("control", *address)));
-        for app in self.applications.iter().filter(|app| app.spec.data_centers.contains(dc)) {
+        for app in self
+            .applications
+            .iter()
+            .filter(|app| app.spec.data_centers.contains(dc))
+        {
             let serving = app.status.instances_in(dc).serving;
-            for set in app.status.canary_in(dc).filter(|set| *set != serving).into_iter().chain([serving]) {
+            for set in app
+                .status
+                .canary_in(dc)
+                .filter(|set| *set != serving)
+                .into_iter()
+                .chain([serving])
+            {
                 let hosts = self.hosts.iter().filter(|host| host.spec.dc == *dc);
                 let addresses = hosts.flat_map(|host| host::instance_addresses(app, set, host));
-                targets.extend(
-                    addresses.map(|address| Target {
-                        revision: Some(set.revision),
-                        ..target(app.name(), address)
-                    }),
-                );
+                targets.extend(addresses.map(|address| Target {
+                    revision: Some(set.revision),
+                    ..target(app.name(), address)
+                }));
             }
         }
         targets
@@ -137,11 +172,16 @@ pub(crate) mod tests {
         let of = |name, control: &[SocketAddr]| {
             let targets = inventory().targets(&dc(name), control);
             let control = targets.iter().filter(|target| target.process == "control");
-            control.map(|target| target.address.to_string()).collect::<Vec<_>>()
+            control
+                .map(|target| target.address.to_string())
+                .collect::<Vec<_>>()
         };
         assert_eq!(of("a", &standalone), ["127.0.1.1:7000"]);
         assert_eq!(of("b", &standalone), [""; 0]);
-        let each = ["127.0.11.1:7000".parse().unwrap(), "127.0.12.1:7000".parse().unwrap()];
+        let each = [
+            "127.0.11.1:7000".parse().unwrap(),
+            "127.0.12.1:7000".parse().unwrap(),
+        ];
         assert_eq!(of("a", &each), ["127.0.11.1:7000"]);
         assert_eq!(of("b", &each), ["127.0.12.1:7000"]);
     }
@@ -149,7 +189,10 @@ pub(crate) mod tests {
     #[test]
     fn lists_all_targets() {
         let targets = inventory().targets(&dc("b"), &[]);
-        let targets: Vec<_> = targets.iter().map(|t| format!("{} {}", t.process, t.address)).collect();
+        let targets: Vec<_> = targets
+            .iter()
+            .map(|t| format!("{} {}", t.process, t.address))
+            .collect();
         let expected = [
             "agent 127.0.12.1:7100",
             "gateway 127.0.12.1:7201",

@@ -52,17 +52,29 @@ impl LogPipeline {
 
     /// Reconciles the tasks with the inventory.
     pub(crate) fn apply(&mut self, options: &Options, inventory: &Inventory) {
-        let Some(data_center) = inventory.data_center(&options.dc) else { return };
+        let Some(data_center) = inventory.data_center(&options.dc) else {
+            return;
+        };
         if self.followers.is_empty() {
             self.follow(options, inventory);
         }
         let mut others = inventory.others(&options.dc);
-        let local =
-            host::collector(&inventory.hosts, &options.dc).filter(|it| it.name() != options.host().as_str());
+        let local = host::collector(&inventory.hosts, &options.dc)
+            .filter(|it| it.name() != options.host().as_str());
         others.extend(local.map(|host| (options.dc.as_str(), host.spec.telemetry_address())));
-        let collectors = others.into_iter().map(|(name, address)| (name.to_owned(), address)).collect();
-        let (loki, otlp) = (data_center.telemetry.logs.clone(), data_center.telemetry.traces.clone());
-        let receivers = Receivers { collectors, loki, otlp };
+        let collectors = others
+            .into_iter()
+            .map(|(name, address)| (name.to_owned(), address))
+            .collect();
+        let (loki, otlp) = (
+            data_center.telemetry.logs.clone(),
+            data_center.telemetry.traces.clone(),
+        );
+        let receivers = Receivers {
+            collectors,
+            loki,
+            otlp,
+        };
         if receivers != self.receivers {
             // Senders resume from acknowledged offsets, so restarting all of them is safe.
             self.senders = JoinSet::new();
@@ -79,7 +91,8 @@ impl LogPipeline {
         }
         for dir in dirs {
             let (logs, dc) = (self.logs.clone(), options.dc.clone());
-            self.followers.spawn(async move { logs.follow(dc, dir).await });
+            self.followers
+                .spawn(async move { logs.follow(dc, dir).await });
         }
     }
 
@@ -87,34 +100,47 @@ impl LogPipeline {
         let client = http_client(&options.identity, AllowedPeers::roles(&[Role::Telemetry]))
             .map_err(TelemetryError::Identity)
             .and_then(|client| {
-                client.connect_timeout(CONNECT_TIMEOUT).build().map_err(TelemetryError::Client)
+                client
+                    .connect_timeout(CONNECT_TIMEOUT)
+                    .build()
+                    .map_err(TelemetryError::Client)
             });
         match client {
             Ok(client) => {
                 for address in to.collectors.values() {
                     let (logs, host, client) = (self.logs.clone(), options.host(), client.clone());
                     let url = format!("https://{address}");
-                    self.senders.spawn(async move { logs.send_to(host, &url, client).await });
+                    self.senders
+                        .spawn(async move { logs.send_to(host, &url, client).await });
                 }
             }
             Err(error) => tracing::error!(error = chain(&error), "cannot start log replication"),
         }
-        let exporter = |name: &str, authority: Option<&str>| match external_client(options, authority) {
-            Ok(client) => Some((self.logs.clone(), options.host(), client)),
-            Err(reason) => {
-                tracing::error!(reason, "cannot start the {name} exporter");
-                None
-            }
-        };
-        if let Some(LogsSpec { loki, ca_file: authority }) = to.loki.clone()
+        let exporter =
+            |name: &str, authority: Option<&str>| match external_client(options, authority) {
+                Ok(client) => Some((self.logs.clone(), options.host(), client)),
+                Err(reason) => {
+                    tracing::error!(reason, "cannot start the {name} exporter");
+                    None
+                }
+            };
+        if let Some(LogsSpec {
+            loki,
+            ca_file: authority,
+        }) = to.loki.clone()
             && let Some((logs, host, client)) = exporter("Loki", authority.as_deref())
         {
-            self.senders.spawn(async move { logs.send_to_loki(host, &loki, client).await });
+            self.senders
+                .spawn(async move { logs.send_to_loki(host, &loki, client).await });
         }
-        if let Some(TracesSpec { otlp, ca_file: authority }) = to.otlp.clone()
+        if let Some(TracesSpec {
+            otlp,
+            ca_file: authority,
+        }) = to.otlp.clone()
             && let Some((logs, host, client)) = exporter("OTLP", authority.as_deref())
         {
-            self.senders.spawn(async move { logs.send_to_otlp(host, &otlp, client).await });
+            self.senders
+                .spawn(async move { logs.send_to_otlp(host, &otlp, client).await });
         }
     }
 }
@@ -128,7 +154,10 @@ pub(crate) fn collect(logs: &Logs) -> [MetricFamily; 3] {
             .with_value(counts.lines as f64),
         MetricFamily::gauge("dujiang_logs_storage_bytes", "Disk usage of the log store")
             .with_value(counts.bytes as f64),
-        MetricFamily::counter("dujiang_logs_unsent_lines", "Log lines deleted before delivery")
-            .with_value(counts.unsent as f64),
+        MetricFamily::counter(
+            "dujiang_logs_unsent_lines",
+            "Log lines deleted before delivery",
+        )
+        .with_value(counts.unsent as f64),
     ]
 }

@@ -38,7 +38,11 @@ pub struct Options {
 impl Options {
     /// The local host, as named in the identity.
     pub(crate) fn host(&self) -> HostId {
-        self.identity.name().host().cloned().unwrap_or_else(|| HostId::from(&self.dc))
+        self.identity
+            .name()
+            .host()
+            .cloned()
+            .unwrap_or_else(|| HostId::from(&self.dc))
     }
 }
 
@@ -55,7 +59,12 @@ pub(crate) struct Addresses {
 impl Addresses {
     pub(crate) fn after(collector: SocketAddr) -> Self {
         let offset = |ports: u16| SocketAddr::new(collector.ip(), collector.port() + ports);
-        Self { metrics: offset(1), long_term: offset(2), alerts: offset(3), alerts_peers: offset(4) }
+        Self {
+            metrics: offset(1),
+            long_term: offset(2),
+            alerts: offset(3),
+            alerts_peers: offset(4),
+        }
     }
 }
 
@@ -92,9 +101,16 @@ pub enum TelemetryError {
 }
 
 /// Builds a client for an external server. `ca_file` is the path of its CA certificate.
-pub(crate) fn external_client(options: &Options, ca_file: Option<&str>) -> Result<reqwest::Client, String> {
+pub(crate) fn external_client(
+    options: &Options,
+    ca_file: Option<&str>,
+) -> Result<reqwest::Client, String> {
     let read = |path| std::fs::read_to_string(path).map_err(|error| format!("{path}: {error}"));
     let ca_file = ca_file.map(read).transpose()?;
     let client = dujiang_pki::external_http_client(&options.identity, ca_file.as_deref());
-    client.map_err(|e| e.to_string())?.connect_timeout(CONNECT_TIMEOUT).build().map_err(|e| e.to_string())
+    client
+        .map_err(|e| e.to_string())?
+        .connect_timeout(CONNECT_TIMEOUT)
+        .build()
+        .map_err(|e| e.to_string())
 }

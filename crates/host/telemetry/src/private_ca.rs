@@ -32,17 +32,26 @@ impl PrivateCa {
         address: IpAddr,
     ) -> Result<Self, TelemetryError> {
         let platform = identity.name().platform();
-        let policy = IssuancePolicy { lifetime_s: LIFETIME.as_secs() };
+        let policy = IssuancePolicy {
+            lifetime_s: LIFETIME.as_secs(),
+        };
         let authority = CertificateAuthority::generate(platform, "telemetry", policy)?;
-        let bundle = authority.issue(&SpiffeId::in_dc(platform, dc, Role::Telemetry), &[address])?;
+        let bundle =
+            authority.issue(&SpiffeId::in_dc(platform, dc, Role::Telemetry), &[address])?;
         let expected_peer = AllowedPeers::roles(&[Role::Telemetry]).within(dc);
-        let client =
-            http_client(&Identity::from_bundle(&bundle)?, expected_peer)?.connect_timeout(CONNECT_TIMEOUT);
-        let ca = Self { dir: dir.to_owned(), client: client.build().map_err(TelemetryError::Client)? };
+        let client = http_client(&Identity::from_bundle(&bundle)?, expected_peer)?
+            .connect_timeout(CONNECT_TIMEOUT);
+        let ca = Self {
+            dir: dir.to_owned(),
+            client: client.build().map_err(TelemetryError::Client)?,
+        };
         bundle.write(&ca.identity())?;
         let authority = dir.join("private.authority");
         write(&authority, bundle.ca_certificate())?;
-        write(&ca.web(), &config::web(&ca.identity(), &authority).to_string())?;
+        write(
+            &ca.web(),
+            &config::web(&ca.identity(), &authority).to_string(),
+        )?;
         Ok(ca)
     }
 
@@ -59,6 +68,10 @@ impl PrivateCa {
 
 /// Atomically replaces a generated file.
 pub(crate) fn write(path: &Path, text: &str) -> Result<(), TelemetryError> {
-    files::write_atomically(path, text.as_bytes(), MODE_PUBLIC)
-        .map_err(|source| TelemetryError::File { path: path.to_owned(), source })
+    files::write_atomically(path, text.as_bytes(), MODE_PUBLIC).map_err(|source| {
+        TelemetryError::File {
+            path: path.to_owned(),
+            source,
+        }
+    })
 }

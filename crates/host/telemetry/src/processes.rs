@@ -38,18 +38,26 @@ struct Owner {
 impl Owner {
     fn parse(name: &str) -> Self {
         let unit = name.strip_prefix(GUARD).map(str::to_owned);
-        let is_number = |rest: &str| !rest.is_empty() && rest.bytes().all(|byte| byte.is_ascii_digit());
+        let is_number =
+            |rest: &str| !rest.is_empty() && rest.bytes().all(|byte| byte.is_ascii_digit());
         let process = match name.rsplit_once('-') {
             _ if unit.is_some() => "postgres",
             _ if name.starts_with("agent-") => "agent",
             Some((application, number)) if is_number(number) => application,
             _ => name,
         };
-        Self { process: process.to_owned(), name: name.to_owned(), unit }
+        Self {
+            process: process.to_owned(),
+            name: name.to_owned(),
+            unit,
+        }
     }
 
     fn labels(&self) -> Labels {
-        let mut labels = vec![("process", self.process.clone()), ("name", self.name.clone())];
+        let mut labels = vec![
+            ("process", self.process.clone()),
+            ("name", self.name.clone()),
+        ];
         labels.extend(self.unit.clone().map(|unit| ("unit", unit)));
         labels
     }
@@ -71,7 +79,11 @@ struct Usage {
 
 impl Processes {
     pub(crate) fn new(records: PathBuf, agent: PathBuf) -> Self {
-        Self { records, agent, traffic: Arc::default() }
+        Self {
+            records,
+            agent,
+            traffic: Arc::default(),
+        }
     }
 
     /// Collects metrics, skipping processes that exit meanwhile.
@@ -81,34 +93,50 @@ impl Processes {
             .into_iter()
             .flatten()
             .filter_map(|process| {
-                process.ok().and_then(|process| process.stat().ok().map(|stat| (process, stat)))
+                process
+                    .ok()
+                    .and_then(|process| process.stat().ok().map(|stat| (process, stat)))
             })
             .collect();
-        let parents: BTreeMap<i32, i32> = all.iter().map(|(_, stat)| (stat.pid, stat.ppid)).collect();
+        let parents: BTreeMap<i32, i32> =
+            all.iter().map(|(_, stat)| (stat.pid, stat.ppid)).collect();
         let mut usage = BTreeMap::<&Owner, Usage>::new();
         for (process, stat) in &all {
             if let Some(owner) = owner_of(stat.pid, &parents, &owners) {
                 usage.entry(owner).or_default().add(process, stat, owner);
             }
         }
-        let processes = usage.iter().map(|(owner, usage)| (owner.name.as_str(), usage.pids.as_slice()));
+        let processes = usage
+            .iter()
+            .map(|(owner, usage)| (owner.name.as_str(), usage.pids.as_slice()));
         let traffic = lock(&self.traffic).sample(processes);
-        let traffic =
-            traffic.inspect_err(|error| tracing::debug!(%error, "cannot read per-process network traffic"));
+        let traffic = traffic.inspect_err(
+            |error| tracing::debug!(%error, "cannot read per-process network traffic"),
+        );
         to_metrics(&usage, &traffic.unwrap_or_default())
     }
 
     /// Owners by process id.
     fn owners(&self) -> BTreeMap<i32, Owner> {
-        let listed =
-            std::fs::read_dir(&self.records).into_iter().flatten().flatten().map(|entry| entry.path());
-        let is_record = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "json");
+        let listed = std::fs::read_dir(&self.records)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path());
+        let is_record = |path: &PathBuf| {
+            path.extension()
+                .is_some_and(|extension| extension == "json")
+        };
         let read = |path: &Path| {
             // The directory also contains other files, such as a guard's exit status.
             let record = files::read_json::<Record>(path).ok().flatten()?;
             Some((record.pid, Owner::parse(&record.name)))
         };
-        listed.filter(is_record).chain([self.agent.clone()]).filter_map(|path| read(&path)).collect()
+        listed
+            .filter(is_record)
+            .chain([self.agent.clone()])
+            .filter_map(|path| read(&path))
+            .collect()
     }
 }
 
@@ -120,7 +148,9 @@ fn owner_of<'a>(
 ) -> Option<&'a Owner> {
     let ancestors = std::iter::successors(Some(pid), |pid| parents.get(pid).copied());
     // Bounded, because PID reuse during the scan could produce a cycle.
-    ancestors.take(parents.len()).find_map(|pid| owners.get(&pid))
+    ancestors
+        .take(parents.len())
+        .find_map(|pid| owners.get(&pid))
 }
 
 impl Usage {
@@ -145,7 +175,10 @@ impl Usage {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "these counters fit in 53 bits")]
-fn to_metrics(usage: &BTreeMap<&Owner, Usage>, traffic: &BTreeMap<&str, ByteCounts>) -> Vec<MetricFamily> {
+fn to_metrics(
+    usage: &BTreeMap<&Owner, Usage>,
+    traffic: &BTreeMap<&str, ByteCounts>,
+) -> Vec<MetricFamily> {
     let (ticks, page) = (procfs::ticks_per_second() as f64, procfs::page_size());
     let mut cpu = MetricFamily::counter("process_cpu_seconds", "CPU time");
     let mut memory = MetricFamily::gauge(
@@ -166,7 +199,10 @@ fn to_metrics(usage: &BTreeMap<&Owner, Usage>, traffic: &BTreeMap<&str, ByteCoun
     let mut threads = MetricFamily::gauge("process_threads", "Threads");
     for (owner, usage) in usage {
         cpu.add(owner.labels(), usage.cpu_ticks as f64 / ticks);
-        memory.add(owner.labels(), ((usage.own_pages + usage.shared_pages) * page) as f64);
+        memory.add(
+            owner.labels(),
+            ((usage.own_pages + usage.shared_pages) * page) as f64,
+        );
         read.add(owner.labels(), usage.read as f64);
         written.add(owner.labels(), usage.written as f64);
         if let Some(traffic) = traffic.get(owner.name.as_str()) {
@@ -176,7 +212,16 @@ fn to_metrics(usage: &BTreeMap<&Owner, Usage>, traffic: &BTreeMap<&str, ByteCoun
         descriptors.add(owner.labels(), usage.descriptors as f64);
         threads.add(owner.labels(), usage.threads as f64);
     }
-    vec![cpu, memory, read, written, received, sent, descriptors, threads]
+    vec![
+        cpu,
+        memory,
+        read,
+        written,
+        received,
+        sent,
+        descriptors,
+        threads,
+    ]
 }
 
 #[cfg(test)]
@@ -189,7 +234,10 @@ mod tests {
             let owner = Owner::parse(name);
             (owner.process, owner.unit)
         };
-        assert_eq!(named("guard-unit-1"), ("postgres".to_owned(), Some("unit-1".to_owned())));
+        assert_eq!(
+            named("guard-unit-1"),
+            ("postgres".to_owned(), Some("unit-1".to_owned()))
+        );
         assert_eq!(named("shop-12"), ("shop".to_owned(), None));
         assert_eq!(named("credit-cards-0"), ("credit-cards".to_owned(), None));
         assert_eq!(named("gateway"), ("gateway".to_owned(), None));
@@ -198,27 +246,57 @@ mod tests {
 
     #[test]
     fn attributes_usage_to_nearest_ancestor() {
-        let parents = BTreeMap::from([(1, 0), (10, 1), (11, 10), (12, 11), (20, 10), (21, 20), (30, 1)]);
-        let owners = BTreeMap::from([(10, Owner::parse("agent-a")), (20, Owner::parse("guard-unit-1"))]);
+        let parents = BTreeMap::from([
+            (1, 0),
+            (10, 1),
+            (11, 10),
+            (12, 11),
+            (20, 10),
+            (21, 20),
+            (30, 1),
+        ]);
+        let owners = BTreeMap::from([
+            (10, Owner::parse("agent-a")),
+            (20, Owner::parse("guard-unit-1")),
+        ]);
         let of = |pid| owner_of(pid, &parents, &owners).map(|owner| owner.process.as_str());
-        assert_eq!([of(10), of(12), of(21), of(30)], [Some("agent"), Some("agent"), Some("postgres"), None]);
+        assert_eq!(
+            [of(10), of(12), of(21), of(30)],
+            [Some("agent"), Some("agent"), Some("postgres"), None]
+        );
     }
 
     #[test]
     fn collects_recorded_process() {
         let dir = tempfile::tempdir().unwrap();
         let pid = i32::try_from(std::process::id()).unwrap();
-        let record = Record { name: "shop-0".to_owned(), pid, start_ticks: 0, fingerprint: String::new() };
+        let record = Record {
+            name: "shop-0".to_owned(),
+            pid,
+            start_ticks: 0,
+            fingerprint: String::new(),
+        };
         files::write_json(&dir.path().join("shop-0.json"), &record).unwrap();
         std::fs::write(dir.path().join("other.json"), "{}").unwrap();
         let processes = Processes::new(dir.path().to_owned(), dir.path().join("none"));
         let metrics = processes.collect();
-        let memory = metrics.iter().find(|family| family.name() == "process_resident_memory_bytes").unwrap();
-        let [(labels, bytes)] = memory.series() else { panic!("{memory:?}") };
+        let memory = metrics
+            .iter()
+            .find(|family| family.name() == "process_resident_memory_bytes")
+            .unwrap();
+        let [(labels, bytes)] = memory.series() else {
+            panic!("{memory:?}")
+        };
         assert_eq!(labels[0], ("process", "shop".to_owned()));
         assert!(*bytes > 0.0);
-        let received =
-            metrics.iter().find(|family| family.name() == "process_network_received_bytes").unwrap();
-        assert_eq!(received.series(), [(labels.clone(), 0.0)], "the first sample is the baseline");
+        let received = metrics
+            .iter()
+            .find(|family| family.name() == "process_network_received_bytes")
+            .unwrap();
+        assert_eq!(
+            received.series(),
+            [(labels.clone(), 0.0)],
+            "the first sample is the baseline"
+        );
     }
 }

@@ -31,8 +31,11 @@ use crate::processes::Processes;
 use crate::{host, logs, slo};
 
 /// Connections are closed after an hour, so that peers present a current certificate.
-const LIMITS: Limits =
-    Limits { connections: 256, max_age: Some(Duration::from_secs(60 * 60)), ..Limits::DEFAULT };
+const LIMITS: Limits = Limits {
+    connections: 256,
+    max_age: Some(Duration::from_secs(60 * 60)),
+    ..Limits::DEFAULT
+};
 /// About ten times the size of a remote write request.
 const BODY_BYTES_MAX: usize = 4 << 20;
 /// Longer than Prometheus' query timeout, so that its error reaches the client.
@@ -91,24 +94,44 @@ pub(crate) async fn listen(
 ) -> Result<impl Future<Output = ()> + Send + use<>, TelemetryError> {
     let acceptor = Acceptor::new(&options.identity, AllowedPeers::any())?;
     let bound = TcpListener::bind(options.listen).await;
-    let listener = bound.map_err(|source| TelemetryError::Listen { address: options.listen, source })?;
+    let listener = bound.map_err(|source| TelemetryError::Listen {
+        address: options.listen,
+        source,
+    })?;
     tracing::info!(address = %options.listen, "serving");
-    let agent = options.data.join("run").join(format!("agent-{}.json", options.dc));
+    let agent = options
+        .data
+        .join("run")
+        .join(format!("agent-{}.json", options.dc));
     let processes = Processes::new(dir.join("run"), agent);
     let cache = dir.join(RESOURCE_CACHE);
-    let app = App { dc: options.dc.clone(), host: options.host(), servers, processes, cache };
-    Ok(Server::new(router(app), LIMITS)
-        .serve(TlsListener::mutual(listener, acceptor), std::future::pending()))
+    let app = App {
+        dc: options.dc.clone(),
+        host: options.host(),
+        servers,
+        processes,
+        cache,
+    };
+    Ok(Server::new(router(app), LIMITS).serve(
+        TlsListener::mutual(listener, acceptor),
+        std::future::pending(),
+    ))
 }
 
 fn router(app: App) -> Router {
     let logs = app.servers.logs.router();
-    let logs = logs.layer(middleware::from_fn_with_state(app.host.clone(), authorize_logs));
+    let logs = logs.layer(middleware::from_fn_with_state(
+        app.host.clone(),
+        authorize_logs,
+    ));
     Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(|| async { "ok\n" }))
         .route("/metrics", get(scrape))
-        .route("/metrics/self", get(|| async { metrics_response(vec![build_info()]) }))
+        .route(
+            "/metrics/self",
+            get(|| async { metrics_response(vec![build_info()]) }),
+        )
         .route(WRITE, post(write))
         .route("/api/v1/{*what}", any(read))
         .route("/api/v2/alerts", get(alerts))
@@ -122,7 +145,9 @@ fn router(app: App) -> Router {
                 "unknown path; use /api/v1/, /v1/logs or /metrics",
             ))
         })
-        .method_not_allowed_fallback(|| async { problem_response(&Problem::new(Code::MethodNotAllowed, "")) })
+        .method_not_allowed_fallback(|| async {
+            problem_response(&Problem::new(Code::MethodNotAllowed, ""))
+        })
 }
 
 /// Serves host, process, log store and SLO metrics.
@@ -133,7 +158,9 @@ async fn scrape(State(app): State<App>) -> Response {
         metrics.extend(app.processes.collect());
         metrics.extend(logs::collect(&app.servers.logs));
         // The reconcile loop logs read errors.
-        let inventory = Inventory::read(&app.cache).ok().filter(|it| it.is_collector(&app.dc, &app.host));
+        let inventory = Inventory::read(&app.cache)
+            .ok()
+            .filter(|it| it.is_collector(&app.dc, &app.host));
         metrics.extend(inventory.map(|inventory| slo::collect(&inventory)));
         metrics
     });
@@ -144,8 +171,10 @@ async fn scrape(State(app): State<App>) -> Response {
 }
 
 fn build_info() -> MetricFamily {
-    let mut version =
-        MetricFamily::gauge("dujiang_telemetry_build_info", "Always 1; labeled with the version");
+    let mut version = MetricFamily::gauge(
+        "dujiang_telemetry_build_info",
+        "Always 1; labeled with the version",
+    );
     version.add(vec![("version", env!("CARGO_PKG_VERSION").to_owned())], 1.0);
     version
 }
@@ -159,8 +188,11 @@ fn metrics_response(metrics: Vec<MetricFamily>) -> Response {
 
 /// Whether a path below `/api/v1/` is on the allowlist.
 fn is_readable(endpoint: &str) -> bool {
-    let label = endpoint.strip_prefix("label/").and_then(|rest| rest.strip_suffix("/values"));
-    READABLE.contains(&endpoint) || label.is_some_and(|name| !name.is_empty() && !name.contains('/'))
+    let label = endpoint
+        .strip_prefix("label/")
+        .and_then(|rest| rest.strip_suffix("/values"));
+    READABLE.contains(&endpoint)
+        || label.is_some_and(|name| !name.is_empty() && !name.contains('/'))
 }
 
 async fn read(State(app): State<App>, request: Request) -> Response {
@@ -180,20 +212,32 @@ async fn read(State(app): State<App>, request: Request) -> Response {
     };
     // Rules are always evaluated locally.
     let is_local = ["rules", "alerts"].contains(&parts.uri.path().trim_start_matches("/api/v1/"));
-    let Servers { local, external, .. } = app.servers;
+    let Servers {
+        local, external, ..
+    } = app.servers;
     let external = external.borrow().clone().filter(|_| !is_local);
     let start = start_time(parts.uri.query().unwrap_or_default())
         .or_else(|| start_time(std::str::from_utf8(&body).ok()?));
     let is_long_term = start.is_some_and(|start| start < now() - f64::from(RETENTION_DAYS) * DAY);
-    let local = if is_long_term { local.long_term } else { local.metrics };
+    let local = if is_long_term {
+        local.long_term
+    } else {
+        local.metrics
+    };
     proxy_with_fallback(external.into_iter().chain([local]).collect(), parts, body).await
 }
 
 /// The query's `start` or `time` parameter in Unix seconds.
 fn start_time(parameters: &str) -> Option<f64> {
     let url = Url::parse(&format!("https://x/?{parameters}")).ok()?;
-    let time = url.query_pairs().find(|(name, _)| name == "start" || name == "time").map(|(_, time)| time)?;
-    let rfc3339 = || time.parse::<Timestamp>().map(|time| time.as_duration().as_secs_f64());
+    let time = url
+        .query_pairs()
+        .find(|(name, _)| name == "start" || name == "time")
+        .map(|(_, time)| time)?;
+    let rfc3339 = || {
+        time.parse::<Timestamp>()
+            .map(|time| time.as_duration().as_secs_f64())
+    };
     time.parse().or_else(|_| rfc3339()).ok()
 }
 
@@ -203,10 +247,16 @@ fn now() -> f64 {
 
 /// Lists alerts, excluding the heartbeat.
 async fn alerts(State(app): State<App>, mut request: Request) -> Response {
-    let query = request.uri().query().map(|query| format!("{query}&")).unwrap_or_default();
+    let query = request
+        .uri()
+        .query()
+        .map(|query| format!("{query}&"))
+        .unwrap_or_default();
     match format!("{}?{query}{NO_HEARTBEAT}", request.uri().path()).parse() {
         Ok(uri) => *request.uri_mut() = uri,
-        Err(error) => return problem_response(&Problem::new(Code::RequestInvalid, error.to_string())),
+        Err(error) => {
+            return problem_response(&Problem::new(Code::RequestInvalid, error.to_string()));
+        }
     }
     proxy(app.servers.local.alerts, request).await
 }
@@ -216,7 +266,11 @@ async fn get_silences(State(app): State<App>, request: Request) -> Response {
 }
 
 /// Creates or deletes a silence. Control servers authorize users before proxying here.
-async fn silence(State(app): State<App>, Extension(peer): Extension<Peer>, request: Request) -> Response {
+async fn silence(
+    State(app): State<App>,
+    Extension(peer): Extension<Peer>,
+    request: Request,
+) -> Response {
     if ![Role::Control, Role::Operator].contains(&peer.name.role()) {
         return problem_response(&Problem::new(
             Code::Forbidden,
@@ -242,7 +296,10 @@ async fn authorize_logs(
     if allowed {
         next.run(request).await
     } else {
-        problem_response(&Problem::new(Code::Forbidden, format!("{} may not access logs", peer.name)))
+        problem_response(&Problem::new(
+            Code::Forbidden,
+            format!("{} may not access logs", peer.name),
+        ))
     }
 }
 
@@ -251,7 +308,11 @@ fn is_peer_collector(peer: &Peer, dc: &DcId) -> bool {
 }
 
 /// Accepts remote write from other data centers' collectors only.
-async fn write(State(app): State<App>, Extension(peer): Extension<Peer>, request: Request) -> Response {
+async fn write(
+    State(app): State<App>,
+    Extension(peer): Extension<Peer>,
+    request: Request,
+) -> Response {
     if !is_peer_collector(&peer, &app.dc) {
         return problem_response(&Problem::new(
             Code::Forbidden,
@@ -279,12 +340,15 @@ async fn buffer(request: Request) -> Result<(Parts, Bytes), Response> {
 async fn proxy_with_fallback(servers: Vec<Backend>, parts: Parts, body: Bytes) -> Response {
     for Backend { client, base } in servers {
         let request = client.request(parts.method.clone(), format!("{base}{}", parts.uri));
-        let request =
-            request.headers(forwarded_headers(&parts.headers)).body(body.clone()).timeout(PROXY_TIMEOUT);
+        let request = request
+            .headers(forwarded_headers(&parts.headers))
+            .body(body.clone())
+            .timeout(PROXY_TIMEOUT);
         match request.send().await {
             Ok(response) => {
                 let (status, headers) = (response.status(), forwarded_headers(response.headers()));
-                return (status, headers, Body::from_stream(response.bytes_stream())).into_response();
+                return (status, headers, Body::from_stream(response.bytes_stream()))
+                    .into_response();
             }
             Err(error) => tracing::warn!(%error, base, "the metrics backend is unreachable"),
         }
@@ -296,7 +360,10 @@ async fn proxy_with_fallback(servers: Vec<Backend>, parts: Parts, body: Bytes) -
 }
 
 fn forwarded_headers(headers: &HeaderMap) -> HeaderMap {
-    FORWARDED_HEADERS.iter().filter_map(|name| Some((name.clone(), headers.get(name)?.clone()))).collect()
+    FORWARDED_HEADERS
+        .iter()
+        .filter_map(|name| Some((name.clone(), headers.get(name)?.clone())))
+        .collect()
 }
 
 #[cfg(test)]
@@ -305,20 +372,38 @@ mod tests {
 
     #[test]
     fn allows_only_read_endpoints() {
-        for endpoint in ["query", "query_range", "series", "label/dc/values", "alerts", "status/buildinfo"] {
+        for endpoint in [
+            "query",
+            "query_range",
+            "series",
+            "label/dc/values",
+            "alerts",
+            "status/buildinfo",
+        ] {
             assert!(is_readable(endpoint), "{endpoint}");
         }
-        for endpoint in
-            ["write", "admin/tsdb/delete_series", "status/config", "label//values", "label/a/b/values", ""]
-        {
+        for endpoint in [
+            "write",
+            "admin/tsdb/delete_series",
+            "status/config",
+            "label//values",
+            "label/a/b/values",
+            "",
+        ] {
             assert!(!is_readable(endpoint), "{endpoint}");
         }
     }
 
     #[test]
     fn parses_start_time() {
-        assert_eq!(start_time("query=up&start=1766000000.5&end=1766003600"), Some(1_766_000_000.5));
-        assert_eq!(start_time("query=up&time=2026-01-01T00%3A00%3A00Z"), Some(1_767_225_600.0));
+        assert_eq!(
+            start_time("query=up&start=1766000000.5&end=1766003600"),
+            Some(1_766_000_000.5)
+        );
+        assert_eq!(
+            start_time("query=up&time=2026-01-01T00%3A00%3A00Z"),
+            Some(1_767_225_600.0)
+        );
         assert_eq!(start_time("query=up"), None);
         assert_eq!(start_time("start=yesterday"), None);
     }

@@ -7,11 +7,16 @@ use crate::inventory::Inventory;
 /// The target ratio per unit and objective. The latency threshold is the `le` label, formatted like the
 /// gateway's buckets.
 pub(crate) fn collect(inventory: &Inventory) -> MetricFamily {
-    let mut targets = MetricFamily::gauge("dujiang_slo_target_ratio", "Target ratio of good requests");
+    let mut targets =
+        MetricFamily::gauge("dujiang_slo_target_ratio", "Target ratio of good requests");
     for unit in &inventory.units {
-        let application =
-            inventory.applications.iter().find(|app| app.metadata.name == unit.spec.application.as_str());
-        let Some(application) = application else { continue };
+        let application = inventory
+            .applications
+            .iter()
+            .find(|app| app.metadata.name == unit.spec.application.as_str());
+        let Some(application) = application else {
+            continue;
+        };
         let slo = application.spec.slo;
         let labels = |objective: &str| {
             vec![
@@ -36,12 +41,22 @@ mod tests {
     #[test]
     fn units_inherit_application_slo() {
         let series = collect(&inventory()).series().to_vec();
-        let expected = [("availability", 0.999, None), ("latency", 0.99, Some("0.5"))];
+        let expected = [
+            ("availability", 0.999, None),
+            ("latency", 0.99, Some("0.5")),
+        ];
         for ((labels, target), (objective, expected, le)) in series.iter().zip(expected) {
             assert!(
-                labels.contains(&("objective", objective.to_owned())) && (target - expected).abs() < 1e-9
+                labels.contains(&("objective", objective.to_owned()))
+                    && (target - expected).abs() < 1e-9
             );
-            assert_eq!(labels.iter().find(|(name, _)| *name == "le").map(|(_, le)| le.as_str()), le);
+            assert_eq!(
+                labels
+                    .iter()
+                    .find(|(name, _)| *name == "le")
+                    .map(|(_, le)| le.as_str()),
+                le
+            );
         }
     }
 }

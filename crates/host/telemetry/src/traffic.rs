@@ -5,11 +5,15 @@ use std::fs::File;
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::mem::MaybeUninit;
 
-use netlink_packet_core::{NLM_F_DUMP, NLM_F_REQUEST, NetlinkHeader, NetlinkMessage, NetlinkPayload};
+use netlink_packet_core::{
+    NLM_F_DUMP, NLM_F_REQUEST, NetlinkHeader, NetlinkMessage, NetlinkPayload,
+};
 use netlink_packet_sock_diag::SockDiagMessage;
 use netlink_packet_sock_diag::constants::{AF_INET, AF_INET6, IPPROTO_TCP};
 use netlink_packet_sock_diag::inet::nlas::Nla;
-use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, InetResponse, SocketId, StateFlags};
+use netlink_packet_sock_diag::inet::{
+    ExtensionFlags, InetRequest, InetResponse, SocketId, StateFlags,
+};
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 use rustix::fs::{RawDir, readlinkat_raw};
 
@@ -48,10 +52,15 @@ impl Traffic {
         let now = connections()?;
         let mut result = BTreeMap::new();
         for (name, pids) in processes {
-            let Ok(open) = open_sockets(pids) else { continue };
+            let Ok(open) = open_sockets(pids) else {
+                continue;
+            };
             let total = self.totals.entry(name.to_owned()).or_default();
             if let Some(previous) = &self.previous {
-                for (inode, now) in open.iter().filter_map(|inode| Some((inode, now.get(inode)?))) {
+                for (inode, now) in open
+                    .iter()
+                    .filter_map(|inode| Some((inode, now.get(inode)?)))
+                {
                     let before = previous.get(inode).copied().unwrap_or_default();
                     // A counter decreases only if its inode was reused.
                     total.received += now.received.saturating_sub(before.received);
@@ -94,7 +103,12 @@ fn add_open_sockets(pid: i32, sockets: &mut HashSet<u32>) -> io::Result<()> {
 }
 
 fn socket_inode(target: &[u8]) -> Option<u32> {
-    std::str::from_utf8(target).ok()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
+    std::str::from_utf8(target)
+        .ok()?
+        .strip_prefix("socket:[")?
+        .strip_suffix(']')?
+        .parse()
+        .ok()
 }
 
 /// Dumps the host's TCP connections, like `ss`.
@@ -141,10 +155,12 @@ fn request(family: u8) -> Vec<u8> {
 /// Parses one datagram of the dump. Returns true after the last one.
 fn read(mut part: &[u8], connections: &mut Connections) -> io::Result<bool> {
     while !part.is_empty() {
-        let message = NetlinkMessage::<SockDiagMessage>::deserialize(part).map_err(io::Error::other)?;
+        let message =
+            NetlinkMessage::<SockDiagMessage>::deserialize(part).map_err(io::Error::other)?;
         match message.payload {
             NetlinkPayload::InnerMessage(SockDiagMessage::InetResponse(connection)) => {
-                connections.extend(bytes(&connection).map(|bytes| (connection.header.inode, bytes)));
+                connections
+                    .extend(bytes(&connection).map(|bytes| (connection.header.inode, bytes)));
             }
             NetlinkPayload::Done(done) if done.code < 0 => {
                 return Err(io::Error::from_raw_os_error(-done.code));
@@ -154,16 +170,24 @@ fn read(mut part: &[u8], connections: &mut Connections) -> io::Result<bool> {
             _ => {}
         }
         let length = message.header.length as usize;
-        part = part.get(length.next_multiple_of(ALIGNMENT)..).unwrap_or_default();
+        part = part
+            .get(length.next_multiple_of(ALIGNMENT)..)
+            .unwrap_or_default();
     }
     Ok(false)
 }
 
 fn bytes(connection: &InetResponse) -> Option<ByteCounts> {
-    connection.nlas.iter().find_map(|attribute| match attribute {
-        Nla::TcpInfo(info) => Some(ByteCounts { received: info.bytes_received, sent: info.bytes_sent }),
-        _ => None,
-    })
+    connection
+        .nlas
+        .iter()
+        .find_map(|attribute| match attribute {
+            Nla::TcpInfo(info) => Some(ByteCounts {
+                received: info.bytes_received,
+                sent: info.bytes_sent,
+            }),
+            _ => None,
+        })
 }
 
 #[cfg(test)]
@@ -193,21 +217,33 @@ mod tests {
         let exchanges = async {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let port = listener.local_addr().unwrap().port().to_string();
-            let process = Command::new("bash").args(["-c", ECHO, &port]).kill_on_drop(true).spawn().unwrap();
+            let process = Command::new("bash")
+                .args(["-c", ECHO, &port])
+                .kill_on_drop(true)
+                .spawn()
+                .unwrap();
             let pid = i32::try_from(process.id().unwrap()).unwrap();
             let mut traffic = Traffic::default();
             // The duplicate PID simulates a child that shares the sockets.
             let mut sample = || traffic.sample([("shop-0", &[pid, pid][..])]).unwrap()["shop-0"];
             let (mut connection, _) = listener.accept().await.unwrap();
             exchange(&mut connection, 1_000).await;
-            assert_eq!(sample(), ByteCounts::default(), "the first sample is the baseline");
+            assert_eq!(
+                sample(),
+                ByteCounts::default(),
+                "the first sample is the baseline"
+            );
             exchange(&mut connection, 10_000).await;
             let after = sample();
             assert_eq!(after.received, 10_000);
             // Retransmissions may add bytes.
             assert!(after.sent >= 10_000, "{after:?}");
             connection.shutdown().await.unwrap();
-            assert_eq!(connection.read(&mut [0]).await.unwrap(), 0, "the process has closed it");
+            assert_eq!(
+                connection.read(&mut [0]).await.unwrap(),
+                0,
+                "the process has closed it"
+            );
             assert_eq!(sample(), after, "totals outlive the connection");
             let (mut connection, _) = listener.accept().await.unwrap();
             exchange(&mut connection, 500).await;
@@ -222,7 +258,9 @@ mod tests {
             // PID 1 belongs to root, and this thread now runs as `nobody`.
             setfsuid(Uid::from_raw(65_534));
             let own = [i32::try_from(std::process::id()).unwrap()];
-            let result = Traffic::default().sample([("first", &[1][..]), ("own", &own[..])]).unwrap();
+            let result = Traffic::default()
+                .sample([("first", &[1][..]), ("own", &own[..])])
+                .unwrap();
             assert_eq!(result.into_keys().collect::<Vec<_>>(), ["own"]);
         };
         std::thread::spawn(sample).join().unwrap();

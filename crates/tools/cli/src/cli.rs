@@ -168,12 +168,20 @@ struct Cli {
 pub fn command() -> clap::Command {
     let cli = Cli::command();
     let (header, mut list, mut previous) = (*cli.get_styles().get_header(), String::new(), "");
-    for (subcommand, &(heading, _)) in cli.get_subcommands().zip(HEADINGS).filter(|(c, _)| !c.is_hide_set()) {
+    for (subcommand, &(heading, _)) in cli
+        .get_subcommands()
+        .zip(HEADINGS)
+        .filter(|(c, _)| !c.is_hide_set())
+    {
         if std::mem::replace(&mut previous, heading) != heading {
             let _ = writeln!(list, "\n{header}{heading}:{header:#}");
         }
-        let _ =
-            writeln!(list, "  {:<14} {}", subcommand.get_name(), subcommand.get_about().unwrap_or_default());
+        let _ = writeln!(
+            list,
+            "  {:<14} {}",
+            subcommand.get_name(),
+            subcommand.get_about().unwrap_or_default()
+        );
     }
     cli.help_template(format!(
         "{{about}}\n\n{{usage-heading}} {{usage}}\n{list}\n{header}Global options:{header:#}\n{{options}}{{after-help}}"
@@ -183,11 +191,16 @@ pub fn command() -> clap::Command {
 /// Parses the arguments, runs the command and prints any failure.
 pub fn main() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
-    if let Some(exit_code) = commands::guard::run(&args).or_else(|| dujiang_standards::serve_sandbox(&args)) {
+    if let Some(exit_code) =
+        commands::guard::run(&args).or_else(|| dujiang_standards::serve_sandbox(&args))
+    {
         return exit_code;
     }
-    let cli = Cli::from_arg_matches(&command().get_matches_from(args)).unwrap_or_else(|error| error.exit());
-    let Err(failure) = Context::new(cli.globals).and_then(|context| dispatch(&cli.command, &context)) else {
+    let cli = Cli::from_arg_matches(&command().get_matches_from(args))
+        .unwrap_or_else(|error| error.exit());
+    let Err(failure) =
+        Context::new(cli.globals).and_then(|context| dispatch(&cli.command, &context))
+    else {
         return ExitCode::SUCCESS;
     };
     let (paint, mut stderr) = (Paint::stderr(), std::io::stderr());

@@ -19,7 +19,13 @@ use crate::output::Paint;
 #[command(next_help_heading = "Global options")]
 pub struct Globals {
     /// Data directory [default: /var/lib/dujiang for root, else ~/.local/share/dujiang]
-    #[arg(long, global = true, env = "DUJIANG_DATA", value_name = "DIR", hide_env = true)]
+    #[arg(
+        long,
+        global = true,
+        env = "DUJIANG_DATA",
+        value_name = "DIR",
+        hide_env = true
+    )]
     data: Option<PathBuf>,
     /// Control server URLs, comma-separated [default: those of the platform in --data]
     #[arg(
@@ -32,7 +38,13 @@ pub struct Globals {
     )]
     control: Vec<String>,
     /// PEM file with the client certificate and key [default: operator.pem in --data]
-    #[arg(long, global = true, env = "DUJIANG_IDENTITY", value_name = "FILE", hide_env = true)]
+    #[arg(
+        long,
+        global = true,
+        env = "DUJIANG_IDENTITY",
+        value_name = "FILE",
+        hide_env = true
+    )]
     identity: Option<PathBuf>,
 }
 
@@ -75,7 +87,8 @@ impl Context {
 
     /// Loads `--identity`, which server processes require.
     pub fn required_identity(&self) -> Result<Identity, Failure> {
-        self.identity().ok_or_else(|| Failure::usage("--identity FILE is required"))?;
+        self.identity()
+            .ok_or_else(|| Failure::usage("--identity FILE is required"))?;
         self.operator()
     }
 
@@ -97,19 +110,29 @@ impl Context {
     /// A client for the stored login, or [`Self::local_client`] if there is none or a global option is set.
     pub fn client(&self) -> Result<Client, Failure> {
         let client = match &self.globals {
-            Globals { data: None, identity: None, control } if control.is_empty() => {
+            Globals {
+                data: None,
+                identity: None,
+                control,
+            } if control.is_empty() => {
                 Login::find()?.map_or_else(|| self.local_client(), |login| login.client())
             }
             _ => self.local_client(),
         };
-        Ok(client?
-            .on_warning(|text| drop(writeln!(io::stderr(), "{} {text}", Paint::stderr().yellow("warning:")))))
+        Ok(client?.on_warning(|text| {
+            drop(writeln!(
+                io::stderr(),
+                "{} {text}",
+                Paint::stderr().yellow("warning:")
+            ))
+        }))
     }
 
     /// A client with a certificate, for `--control` or the platform in the data directory.
     pub fn local_client(&self) -> Result<Client, Failure> {
-        let urls =
-            self.required_controls().or_else(|_| RunState::read(&self.data).map(|state| state.control))?;
+        let urls = self
+            .required_controls()
+            .or_else(|_| RunState::read(&self.data).map(|state| state.control))?;
         Ok(Client::new(&urls, &self.operator()?)?)
     }
 
@@ -127,7 +150,10 @@ impl Context {
     }
 
     /// Runs a future on a single-threaded runtime.
-    pub fn block_on<T>(&self, future: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    pub fn block_on<T>(
+        &self,
+        future: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
         run(&mut Builder::new_current_thread(), pin!(future))
     }
 
@@ -137,7 +163,10 @@ impl Context {
         threads: usize,
         future: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
-        run(Builder::new_multi_thread().worker_threads(threads), pin!(future))
+        run(
+            Builder::new_multi_thread().worker_threads(threads),
+            pin!(future),
+        )
     }
 }
 
@@ -155,5 +184,6 @@ fn run<T>(
 
 /// Completes on SIGTERM or SIGINT. Must be called within a runtime.
 pub fn shutdown_signal() -> Result<impl Future<Output = ()> + Send, Failure> {
-    dujiang_service::shutdown_signal().map_err(|e| Failure::because("cannot install signal handlers", &e))
+    dujiang_service::shutdown_signal()
+        .map_err(|e| Failure::because("cannot install signal handlers", &e))
 }

@@ -26,20 +26,33 @@ pub(crate) async fn delete(
     name: &str,
     revision: Option<u64>,
 ) -> Result<(), Failure> {
-    let (query, suffix) = if args.dry_run { ("?dry_run=true", " (dry run)") } else { ("", "") };
+    let (query, suffix) = if args.dry_run {
+        ("?dry_run=true", " (dry run)")
+    } else {
+        ("", "")
+    };
     let request = client.request(Method::DELETE, &format!("/v1/{plural}/{name}{query}"));
-    let response = request.precondition(revision.map(Precondition::Revision)).send().await?;
+    let response = request
+        .precondition(revision.map(Precondition::Revision))
+        .send()
+        .await?;
     let outcome = match response.status() {
         StatusCode::ACCEPTED if args.dry_run => "requires approval",
         StatusCode::ACCEPTED => {
-            let pending =
-                response.json().await.map_err(|e| Failure::because("cannot decode the response", &e))?;
-            return args.output.print(&pending, || operations::print(&pending, Format::Table));
+            let pending = response
+                .json()
+                .await
+                .map_err(|e| Failure::because("cannot decode the response", &e))?;
+            return args
+                .output
+                .print(&pending, || operations::print(&pending, Format::Table));
         }
         StatusCode::OK => "is marked for deletion",
         _ => "deleted",
     };
     let result: Value =
         json!({"kind": plural, "name": name, "deleted": outcome == "deleted" && !args.dry_run});
-    args.output.print(&result, || output::line(format_args!("{plural}/{name} {outcome}{suffix}")))
+    args.output.print(&result, || {
+        output::line(format_args!("{plural}/{name} {outcome}{suffix}"))
+    })
 }

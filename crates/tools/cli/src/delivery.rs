@@ -23,6 +23,10 @@ pub(crate) async fn control(
     operation: &Operation,
     verb: &str,
 ) -> Result<Operation, Failure> {
-    let path = format!("/v1/pipelines/{}/operations/{}", operation.spec.target.name, operation.name());
+    let path = format!(
+        "/v1/pipelines/{}/operations/{}",
+        operation.spec.target.name,
+        operation.name()
+    );
     Ok(client.post(&path, &json!({"verb": verb})).await?)
 }

@@ -18,22 +18,39 @@ pub(crate) struct Converted {
 }
 
 /// Converts `source` in the temporary directory. The report goes to standard error.
-pub(crate) fn convert(source: &Path, kind: MachineType, gib_max: u64) -> Result<Converted, Failure> {
-    let directory =
-        tempfile::tempdir().map_err(|e| Failure::because("cannot create a temporary directory", &e))?;
+pub(crate) fn convert(
+    source: &Path,
+    kind: MachineType,
+    gib_max: u64,
+) -> Result<Converted, Failure> {
+    let directory = tempfile::tempdir()
+        .map_err(|e| Failure::because("cannot create a temporary directory", &e))?;
     let (progress, target) = (
         Progress::new(),
-        if kind == MachineType::Container { Target::Container } else { Target::VirtualMachine },
+        if kind == MachineType::Container {
+            Target::Container
+        } else {
+            Target::VirtualMachine
+        },
     );
-    let prepared = dujiang_diskimage::prepare(source, target, gib_max << 30, directory.path(), &|step| {
-        progress.update(step);
-    });
+    let prepared =
+        dujiang_diskimage::prepare(source, target, gib_max << 30, directory.path(), &|step| {
+            progress.update(step);
+        });
     let prepared = prepared.map_err(|error| {
-        Failure::usage(format!("{}: {}", source.display(), dujiang_api::error::chain(&error)))
+        Failure::usage(format!(
+            "{}: {}",
+            source.display(),
+            dujiang_api::error::chain(&error)
+        ))
     })?;
     progress.clear();
     let mut table = Table::new(&["CHECK", "RESULT", "DETAIL"]);
-    table.row(["format".into(), Cell::new("pass", Tone::Good), prepared.report.format.as_str().into()]);
+    table.row([
+        "format".into(),
+        Cell::new("pass", Tone::Good),
+        prepared.report.format.as_str().into(),
+    ]);
     for check in &prepared.report.checks {
         let result = match check.level {
             Level::Pass => Cell::new("pass", Tone::Good),
@@ -44,7 +61,12 @@ pub(crate) fn convert(source: &Path, kind: MachineType, gib_max: u64) -> Result<
     }
     eprint!("{}", table.wrapped(100).render(Paint::stderr()));
     if !prepared.report.passed() {
-        return Err(Failure::rejected("the preflight checks failed; nothing was changed"));
+        return Err(Failure::rejected(
+            "the preflight checks failed; nothing was changed",
+        ));
     }
-    Ok(Converted { file: prepared.file, _directory: directory })
+    Ok(Converted {
+        file: prepared.file,
+        _directory: directory,
+    })
 }

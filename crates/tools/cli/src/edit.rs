@@ -19,11 +19,19 @@ pub(crate) async fn edit<K: Kind>(
 ) -> Result<Value, Failure> {
     loop {
         let old = client.resources::<K>().get_opt(name).await?;
-        let precondition =
-            old.as_ref().map_or(Precondition::Absent, |old| Precondition::Revision(old.metadata.revision.0));
-        let labels = old.as_ref().map(|old| old.metadata.labels.clone()).unwrap_or_default();
+        let precondition = old.as_ref().map_or(Precondition::Absent, |old| {
+            Precondition::Revision(old.metadata.revision.0)
+        });
+        let labels = old
+            .as_ref()
+            .map(|old| old.metadata.labels.clone())
+            .unwrap_or_default();
         let document = json!({"metadata": {"labels": labels}, "spec": change(old)?});
-        match client.dynamic(K::PLURAL).put(name, &document, Some(precondition)).await {
+        match client
+            .dynamic(K::PLURAL)
+            .put(name, &document, Some(precondition))
+            .await
+        {
             Err(Error::Problem(problem)) if problem.code == Code::RevisionConflict => {}
             response => return Ok(response?),
         }
@@ -31,7 +39,10 @@ pub(crate) async fn edit<K: Kind>(
 }
 
 /// The resource, or an error that names it.
-pub(crate) fn existing<K: Kind>(resource: Option<Object<K>>, name: &str) -> Result<Object<K>, Failure> {
+pub(crate) fn existing<K: Kind>(
+    resource: Option<Object<K>>,
+    name: &str,
+) -> Result<Object<K>, Failure> {
     let missing = || {
         Failure::failed(format!("{}/{name} does not exist", K::PLURAL))
             .hint(format!("see `dujiang get {}`", K::PLURAL))
@@ -48,6 +59,10 @@ pub(crate) fn print<K: Kind>(response: Value, format: Format) -> Result<(), Fail
                 .map_err(|error| Failure::because("cannot decode the response", &error))?;
             operations::print(&pending, format)
         }
-        Format::Table => output::line(format_args!("{}/{} stored", K::PLURAL, resources::name(&response))),
+        Format::Table => output::line(format_args!(
+            "{}/{} stored",
+            K::PLURAL,
+            resources::name(&response)
+        )),
     }
 }

@@ -19,7 +19,11 @@ pub fn rounded(value: f64) -> String {
 /// Formats a size, rounded down to a binary unit.
 pub fn bytes(count: u64) -> String {
     let exponent = (count.max(1).ilog2() / 10).min(4);
-    format!("{} {}", count >> (10 * exponent), ["B", "KiB", "MiB", "GiB", "TiB"][exponent as usize])
+    format!(
+        "{} {}",
+        count >> (10 * exponent),
+        ["B", "KiB", "MiB", "GiB", "TiB"][exponent as usize]
+    )
 }
 
 /// Formats milliseconds as seconds with one decimal.
@@ -39,8 +43,15 @@ pub fn age(now: Timestamp, since: Timestamp) -> String {
 
 /// Formats replication lag: `12 KiB, 0.4 s, 31 transactions`.
 pub fn lag(lag: ReplicationLag) -> String {
-    let transactions = lag.transactions.map(|count| format!(", {count} transactions")).unwrap_or_default();
-    format!("{}, {}{transactions}", bytes(lag.bytes), seconds(lag.lag_ms))
+    let transactions = lag
+        .transactions
+        .map(|count| format!(", {count} transactions"))
+        .unwrap_or_default();
+    format!(
+        "{}, {}{transactions}",
+        bytes(lag.bytes),
+        seconds(lag.lag_ms)
+    )
 }
 
 #[cfg(test)]
@@ -53,9 +64,19 @@ mod tests {
             [0, 1023, 1024, 5 << 20, 3 << 40].map(bytes),
             ["0 B", "1023 B", "1 KiB", "5 MiB", "3 TiB"]
         );
-        let value = ReplicationLag { bytes: 2_048, lag_ms: 1_450, transactions: Some(31) };
+        let value = ReplicationLag {
+            bytes: 2_048,
+            lag_ms: 1_450,
+            transactions: Some(31),
+        };
         assert_eq!(lag(value), "2 KiB, 1.4 s, 31 transactions");
-        assert_eq!(lag(ReplicationLag { transactions: None, ..value }), "2 KiB, 1.4 s");
+        assert_eq!(
+            lag(ReplicationLag {
+                transactions: None,
+                ..value
+            }),
+            "2 KiB, 1.4 s"
+        );
         let ages = [10, 119, 600, 7_200, -50]
             .map(|s| age(Timestamp::from_second(s).unwrap(), Timestamp::UNIX_EPOCH));
         assert_eq!(ages, ["10 s", "119 s", "10 min", "2 h", "0 s"]);

@@ -18,7 +18,11 @@ pub(crate) struct InstallOptions {
 
 impl InstallOptions {
     pub(crate) fn service(&self) -> Service {
-        if self.no_start { Service::External } else { Service::Systemd }
+        if self.no_start {
+            Service::External
+        } else {
+            Service::Systemd
+        }
     }
 }
 

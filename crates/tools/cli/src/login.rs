@@ -33,9 +33,14 @@ pub struct Login {
 
 /// Returns an HTTP client builder that trusts `ca_file`, or a plain HTTP one without it.
 pub fn http(ca_file: Option<&Path>) -> Result<reqwest::ClientBuilder, Failure> {
-    let Some(file) = ca_file else { return Ok(plain_http_client()) };
+    let Some(file) = ca_file else {
+        return Ok(plain_http_client());
+    };
     let file_error = |e: &dyn std::error::Error| {
-        Failure::because(format!("cannot load the CA certificate {}", file.display()), e)
+        Failure::because(
+            format!("cannot load the CA certificate {}", file.display()),
+            e,
+        )
     };
     let text = std::fs::read_to_string(file).map_err(|e| file_error(&e))?;
     anonymous_http_client(&text).map_err(|e| file_error(&e))
@@ -55,14 +60,21 @@ impl Login {
 
     /// An API client that authenticates with the token.
     pub fn client(&self) -> Result<Client, Failure> {
-        Ok(Client::with_token(&self.console, &self.token, http(self.ca_file.as_deref())?)?)
+        Ok(Client::with_token(
+            &self.console,
+            &self.token,
+            http(self.ca_file.as_deref())?,
+        )?)
     }
 
     /// Loads the login, if any. Fails if other users can access the file.
     pub fn find() -> Result<Option<Self>, Failure> {
-        let Ok(file) = Self::file() else { return Ok(None) };
-        let file_error =
-            |e: &dyn std::error::Error| Failure::because(format!("cannot read {}", file.display()), e);
+        let Ok(file) = Self::file() else {
+            return Ok(None);
+        };
+        let file_error = |e: &dyn std::error::Error| {
+            Failure::because(format!("cannot read {}", file.display()), e)
+        };
         let mode = match std::fs::metadata(&file) {
             Ok(metadata) => metadata.permissions().mode(),
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -76,14 +88,17 @@ impl Login {
             .hint("run `dujiang logout`, then `dujiang login`"));
         }
         let bytes = std::fs::read(&file).map_err(|e| file_error(&e))?;
-        serde_json::from_slice(&bytes).map(Some).map_err(|e| file_error(&e))
+        serde_json::from_slice(&bytes)
+            .map(Some)
+            .map_err(|e| file_error(&e))
     }
 
     /// Stores the login.
     pub fn write(&self) -> Result<(), Failure> {
         let file = Self::file()?;
-        let file_error =
-            |e: &dyn std::error::Error| Failure::because(format!("cannot write {}", file.display()), e);
+        let file_error = |e: &dyn std::error::Error| {
+            Failure::because(format!("cannot write {}", file.display()), e)
+        };
         let text = serde_json::to_vec_pretty(self).map_err(|e| file_error(&e))?;
         let dir = files::parent(&file);
         files::create_private_dir(dir)

@@ -52,22 +52,41 @@ impl OperationArgs {
     /// Sends approve, reject, pause, resume or cancel, and prints the result.
     pub(crate) fn send(&self, action: &str, context: &Context) -> Result<(), Failure> {
         let path = format!("/v1/operations/{}/{action}", self.operation);
-        print(&context.call(context.client()?.request(Method::POST, &path).json())?, self.output)
+        print(
+            &context.call(context.client()?.request(Method::POST, &path).json())?,
+            self.output,
+        )
     }
 }
 
 /// Requests an operation and follows it, unless it awaits approval.
-pub(crate) fn start(spec: &OperationSpec, options: &StartOptions, context: &Context) -> Result<(), Failure> {
+pub(crate) fn start(
+    spec: &OperationSpec,
+    options: &StartOptions,
+    context: &Context,
+) -> Result<(), Failure> {
     let (client, format) = (context.client()?, options.follow.output);
-    let path = if options.dry_run { "/v1/operations?dry_run=true" } else { "/v1/operations" };
+    let path = if options.dry_run {
+        "/v1/operations?dry_run=true"
+    } else {
+        "/v1/operations"
+    };
     context.block_on(async {
         let response: OperationResponse = client.post(path, spec).await?;
         let needs_approval = response.operation.status.state == OperationState::Awaiting;
         if options.dry_run && format == Format::Table {
-            let outcome = if needs_approval { "require approval" } else { "be accepted" };
+            let outcome = if needs_approval {
+                "require approval"
+            } else {
+                "be accepted"
+            };
             output::line(format_args!("{} would {outcome} (dry run)", spec.kind))?;
-            let summary =
-                response.operation.status.events.first().and_then(|event| event.reason.split_once(": "));
+            let summary = response
+                .operation
+                .status
+                .events
+                .first()
+                .and_then(|event| event.reason.split_once(": "));
             summary
                 .iter()
                 .flat_map(|(_, summary)| summary.split("; "))
@@ -85,9 +104,14 @@ pub(crate) async fn run_inline<T: DeserializeOwned>(
     client: &Client,
     params: &impl Params,
 ) -> Result<(Operation, T), Failure> {
-    let operation: Operation = client.post("/v1/operations", &OperationSpec::new(params)).await?;
+    let operation: Operation = client
+        .post("/v1/operations", &OperationSpec::new(params))
+        .await?;
     let result = serde_json::from_value(operation.status.result.clone().unwrap_or_default());
-    Ok((operation, result.map_err(|e| Failure::because("cannot decode the operation's result", &e))?))
+    Ok((
+        operation,
+        result.map_err(|e| Failure::because("cannot decode the operation's result", &e))?,
+    ))
 }
 
 /// Prints events until the operation finishes, or a rollout pauses. Fails if the operation does.
@@ -100,14 +124,20 @@ pub(crate) async fn follow(
     let mut printed = 0;
     loop {
         let status = &operation.status;
-        for event in status.events.iter().skip(printed).filter(|_| options.output == Format::Table) {
+        for event in status
+            .events
+            .iter()
+            .skip(printed)
+            .filter(|_| options.output == Format::Table)
+        {
             progress.clear();
             let offset = event.at.duration_since(status.events[0].at).as_millis();
             let label = Paint::stdout().cyan(format_args!("{}:", event.name));
             output::line(format_args!("{offset:>6} ms  {label} {}", event.reason))?;
         }
         printed = status.events.len();
-        let awaits_user = status.paused && status.abort.is_none() && rollout_of(&operation.spec).is_some();
+        let awaits_user =
+            status.paused && status.abort.is_none() && rollout_of(&operation.spec).is_some();
         if status.state.is_finished() || awaits_user {
             break;
         }
@@ -119,9 +149,14 @@ pub(crate) async fn follow(
             .hint(format!("continue with `dujiang operation watch {name}`")));
         }
         progress.update(format_args!("{name} is {}", state(&operation)));
-        tokio::time::sleep((started.elapsed() / 50).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)).await;
+        tokio::time::sleep((started.elapsed() / 50).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX))
+            .await;
         // An operation survives a restart of the control plane, so keep polling.
-        match client.get(&format!("/v1/operations/{name}")).await.map_err(Failure::from) {
+        match client
+            .get(&format!("/v1/operations/{name}"))
+            .await
+            .map_err(Failure::from)
+        {
             Err(failure) if failure.is_unreachable() => progress.update(failure),
             response => operation = response?,
         }
@@ -131,7 +166,11 @@ pub(crate) async fn follow(
         output::json(&operation)?;
     }
     if operation.status.state == OperationState::Failed {
-        let reason = operation.status.events.last().map_or("no reason was recorded", |event| &event.reason);
+        let reason = operation
+            .status
+            .events
+            .last()
+            .map_or("no reason was recorded", |event| &event.reason);
         return Err(Failure::failed(format!("{name} failed: {reason}")));
     }
     Ok(())
@@ -159,14 +198,29 @@ pub(crate) fn print(response: &OperationResponse, format: Format) -> Result<(), 
     if let Some(event) = status.events.last() {
         output::line(format_args!("{name} {}: {}", event.name, event.reason))?;
     }
-    let pending_approval = status.approval.as_ref().filter(|_| status.state == OperationState::Awaiting);
+    let pending_approval = status
+        .approval
+        .as_ref()
+        .filter(|_| status.state == OperationState::Awaiting);
     if let Some(expiry) = pending_approval.map(|approval| approval.expires_at) {
-        output::line(format_args!("another user must approve it by {expiry:.0}: dujiang approve {name}"))?;
+        output::line(format_args!(
+            "another user must approve it by {expiry:.0}: dujiang approve {name}"
+        ))?;
     } else if !status.state.is_finished() {
-        output::line(format_args!("follow it with: dujiang operation watch {name}"))?;
+        output::line(format_args!(
+            "follow it with: dujiang operation watch {name}"
+        ))?;
     }
-    let Some(share) = &response.password_share else { return Ok(()) };
-    let position = if pending_approval.is_some() { "first" } else { "second" };
-    output::line(format_args!("{position} share of the one-time password, shown only once: {share}"))?;
+    let Some(share) = &response.password_share else {
+        return Ok(());
+    };
+    let position = if pending_approval.is_some() {
+        "first"
+    } else {
+        "second"
+    };
+    output::line(format_args!(
+        "{position} share of the one-time password, shown only once: {share}"
+    ))?;
     output::line("the user signs in with both shares, joined by a hyphen")
 }

@@ -9,7 +9,10 @@ use serde::Serialize;
 
 /// The value of `--output`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
-#[expect(missing_docs, reason = "clap would print variant docs in every command's help")]
+#[expect(
+    missing_docs,
+    reason = "clap would print variant docs in every command's help"
+)]
 pub enum Format {
     #[default]
     Table,
@@ -19,16 +22,21 @@ pub enum Format {
 /// Writes bytes. A closed pipe ends the command with exit code 0.
 pub fn bytes(bytes: &[u8]) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
-    stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(|e| match e.kind() {
-        io::ErrorKind::BrokenPipe => Failure::silent(0),
-        _ => Failure::because("cannot write to standard output", &e),
-    })
+    stdout
+        .write_all(bytes)
+        .and_then(|()| stdout.flush())
+        .map_err(|e| match e.kind() {
+            io::ErrorKind::BrokenPipe => Failure::silent(0),
+            _ => Failure::because("cannot write to standard output", &e),
+        })
 }
 
 /// Copies the body of a response.
 pub async fn response(mut response: reqwest::Response) -> Result<(), Failure> {
-    while let Some(chunk) =
-        response.chunk().await.map_err(|e| Failure::because("cannot read the response", &e))?
+    while let Some(chunk) = response
+        .chunk()
+        .await
+        .map_err(|e| Failure::because("cannot read the response", &e))?
     {
         bytes(&chunk)?;
     }
@@ -42,7 +50,10 @@ pub fn line(text: impl Display) -> Result<(), Failure> {
 
 /// Writes indented JSON.
 pub fn json(value: &impl Serialize) -> Result<(), Failure> {
-    line(serde_json::to_string_pretty(value).map_err(|e| Failure::because("cannot encode JSON", &e))?)
+    line(
+        serde_json::to_string_pretty(value)
+            .map_err(|e| Failure::because("cannot encode JSON", &e))?,
+    )
 }
 
 /// Writes JSON on one line, for streams.
@@ -52,7 +63,11 @@ pub fn json_line(value: &impl Serialize) -> Result<(), Failure> {
 
 /// Writes a YAML document.
 pub fn yaml(value: &impl Serialize) -> Result<(), Failure> {
-    bytes(serde_saphyr::to_string(value).map_err(|e| Failure::because("cannot encode YAML", &e))?.as_bytes())
+    bytes(
+        serde_saphyr::to_string(value)
+            .map_err(|e| Failure::because("cannot encode YAML", &e))?
+            .as_bytes(),
+    )
 }
 
 /// Applies ANSI styles if the stream is a capable terminal and `NO_COLOR` is not set.
@@ -80,12 +95,18 @@ impl Paint {
     fn detect(stream: &impl IsTerminal) -> Self {
         let variable = |name| std::env::var_os(name).unwrap_or_default();
         Self {
-            enabled: stream.is_terminal() && variable("NO_COLOR").is_empty() && variable("TERM") != "dumb",
+            enabled: stream.is_terminal()
+                && variable("NO_COLOR").is_empty()
+                && variable("TERM") != "dumb",
         }
     }
 
     fn apply(self, style: Style, text: impl Display) -> String {
-        if self.enabled { format!("{style}{text}{style:#}") } else { text.to_string() }
+        if self.enabled {
+            format!("{style}{text}{style:#}")
+        } else {
+            text.to_string()
+        }
     }
 
     /// Styles an error.

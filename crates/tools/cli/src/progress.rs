@@ -25,7 +25,11 @@ impl Progress {
     #[expect(clippy::new_without_default, reason = "it reads the clock")]
     pub fn new() -> Self {
         let started = Instant::now();
-        Self { started, spinner: RefCell::default(), last_logged: RefCell::new((started, String::new())) }
+        Self {
+            started,
+            spinner: RefCell::default(),
+            last_logged: RefCell::new((started, String::new())),
+        }
     }
 
     /// Replaces the message.
@@ -34,16 +38,21 @@ impl Progress {
         if io::stderr().is_terminal() {
             let mut spinner = self.spinner.borrow_mut();
             let spinner = spinner.get_or_insert_with(|| {
-                let style =
-                    ProgressStyle::with_template("{spinner} [{elapsed}] {wide_msg}").expect("valid template");
-                let spinner =
-                    ProgressBar::new_spinner().with_style(style).with_elapsed(self.started.elapsed());
+                let style = ProgressStyle::with_template("{spinner} [{elapsed}] {wide_msg}")
+                    .expect("valid template");
+                let spinner = ProgressBar::new_spinner()
+                    .with_style(style)
+                    .with_elapsed(self.started.elapsed());
                 spinner.enable_steady_tick(TICK_INTERVAL);
                 spinner
             });
             spinner.set_message(message);
         } else if last.0.elapsed() >= LOG_INTERVAL && last.1 != message {
-            let _ = writeln!(io::stderr(), "{message} ({} s)", self.started.elapsed().as_secs());
+            let _ = writeln!(
+                io::stderr(),
+                "{message} ({} s)",
+                self.started.elapsed().as_secs()
+            );
             *last = (Instant::now(), message);
         }
     }
@@ -64,15 +73,21 @@ impl Drop for Progress {
 pub fn prompt(label: &str) -> Result<String, Failure> {
     let _ = write!(io::stderr(), "{label}");
     let mut line = String::new();
-    io::stdin().read_line(&mut line).map_err(|e| Failure::because("cannot read the input", &e))?;
+    io::stdin()
+        .read_line(&mut line)
+        .map_err(|e| Failure::because("cannot read the input", &e))?;
     Ok(line.trim().to_owned())
 }
 
 /// Requires the user to type `yes`. Fails without a terminal.
 pub fn confirm(question: &str) -> Result<(), Failure> {
     if !io::stdin().is_terminal() {
-        return Err(Failure::rejected("confirmation requires a terminal").hint("pass --yes to skip it"));
+        return Err(
+            Failure::rejected("confirmation requires a terminal").hint("pass --yes to skip it")
+        );
     }
     let confirmed = prompt(&format!("{question} Type yes: "))? == "yes";
-    confirmed.then_some(()).ok_or_else(|| Failure::rejected("not confirmed; nothing was changed"))
+    confirmed
+        .then_some(())
+        .ok_or_else(|| Failure::rejected("not confirmed; nothing was changed"))
 }

@@ -51,12 +51,20 @@ impl WriteOptions {
         spec: &K,
     ) -> Result<Value, Failure> {
         let resources = client.dynamic(K::PLURAL).dry_run(self.dry_run);
-        Ok(resources.put(name, &json!({"spec": spec}), Some(Precondition::Absent)).await?)
+        Ok(resources
+            .put(name, &json!({"spec": spec}), Some(Precondition::Absent))
+            .await?)
     }
 
     /// Creates a resource, waits for it and prints it.
-    pub(crate) async fn create<K: Kind>(&self, client: &Client, name: &str, spec: &K) -> Result<(), Failure> {
-        self.finish(client, K::PLURAL, self.submit(client, name, spec).await?).await
+    pub(crate) async fn create<K: Kind>(
+        &self,
+        client: &Client,
+        name: &str,
+        spec: &K,
+    ) -> Result<(), Failure> {
+        self.finish(client, K::PLURAL, self.submit(client, name, spec).await?)
+            .await
     }
 
     /// Changes a resource's spec, waits for it and prints it.
@@ -69,9 +77,13 @@ impl WriteOptions {
         loop {
             let mut resource = client.resources::<K>().get(name).await?;
             change(&mut resource.spec);
-            let (document, revision) = (json!({"spec": resource.spec}), resource.metadata.revision.0);
+            let (document, revision) =
+                (json!({"spec": resource.spec}), resource.metadata.revision.0);
             let resources = client.dynamic(K::PLURAL).dry_run(self.dry_run);
-            match resources.put(name, &document, Some(Precondition::Revision(revision))).await {
+            match resources
+                .put(name, &document, Some(Precondition::Revision(revision)))
+                .await
+            {
                 Err(Error::Problem(problem)) if problem.code == Code::RevisionConflict => {}
                 response => return self.finish(client, K::PLURAL, response?).await,
             }
@@ -85,9 +97,16 @@ impl WriteOptions {
         plural: &str,
         mut response: Value,
     ) -> Result<(), Failure> {
-        let (name, needs_approval) = (text(&response["metadata"]["name"]), awaits_approval(&response));
+        let (name, needs_approval) = (
+            text(&response["metadata"]["name"]),
+            awaits_approval(&response),
+        );
         if self.dry_run && self.output == Format::Table {
-            let outcome = if needs_approval { "require approval" } else { "be accepted" };
+            let outcome = if needs_approval {
+                "require approval"
+            } else {
+                "be accepted"
+            };
             return output::line(format_args!("the request would {outcome} (dry run)"));
         }
         if needs_approval {
@@ -102,8 +121,13 @@ impl WriteOptions {
             return output::json(&response);
         }
         let state = response["status"]["state"].as_str().unwrap_or("created");
-        let address = response["status"]["address"].as_str().map(|address| format!(" at {address}"));
-        output::line(format_args!("{plural}/{name} is {state}{}", address.unwrap_or_default()))
+        let address = response["status"]["address"]
+            .as_str()
+            .map(|address| format!(" at {address}"));
+        output::line(format_args!(
+            "{plural}/{name} is {state}{}",
+            address.unwrap_or_default()
+        ))
     }
 
     /// Polls a resource until its `Ready` condition is true. Fails if the engine reports an error.
@@ -113,11 +137,17 @@ impl WriteOptions {
         plural: &str,
         mut resource: Value,
     ) -> Result<Value, Failure> {
-        let (name, progress, started) =
-            (text(&resource["metadata"]["name"]), Progress::new(), Instant::now());
+        let (name, progress, started) = (
+            text(&resource["metadata"]["name"]),
+            Progress::new(),
+            Instant::now(),
+        );
         let hint = format!("the platform keeps trying; see `dujiang describe {plural} {name}`");
         loop {
-            let (ready, state) = (&resource["status"]["conditions"][0], &resource["status"]["state"]);
+            let (ready, state) = (
+                &resource["status"]["conditions"][0],
+                &resource["status"]["state"],
+            );
             if self.dry_run || self.no_wait || ready["status"] == "True" {
                 return Ok(resource);
             }
@@ -126,8 +156,16 @@ impl WriteOptions {
                 return Err(Failure::failed(message).hint(hint));
             }
             progress.update(message);
-            tokio::time::sleep((started.elapsed() / 50).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)).await;
-            match client.dynamic(plural).get(&name).await.map_err(Failure::from) {
+            tokio::time::sleep(
+                (started.elapsed() / 50).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX),
+            )
+            .await;
+            match client
+                .dynamic(plural)
+                .get(&name)
+                .await
+                .map_err(Failure::from)
+            {
                 Err(failure) if failure.is_unreachable() => progress.update(failure),
                 response => resource = response?,
             }
@@ -141,13 +179,25 @@ pub(crate) async fn estimate(
     flavor: Option<&str>,
     storage_gib: u64,
 ) -> Result<Estimate, Error> {
-    let request =
-        client.request(Method::GET, "/v1/billing/estimate").query("storage_gib", storage_gib.to_string());
-    flavor.into_iter().fold(request, |request, flavor| request.query("flavor", flavor)).json().await
+    let request = client
+        .request(Method::GET, "/v1/billing/estimate")
+        .query("storage_gib", storage_gib.to_string());
+    flavor
+        .into_iter()
+        .fold(request, |request, flavor| request.query("flavor", flavor))
+        .json()
+        .await
 }
 
 /// Describes an estimate in one line.
-pub(crate) fn describe_estimate(Estimate { currency, hourly, monthly, .. }: &Estimate) -> String {
+pub(crate) fn describe_estimate(
+    Estimate {
+        currency,
+        hourly,
+        monthly,
+        ..
+    }: &Estimate,
+) -> String {
     format!("estimated cost: {hourly} {currency} per hour, {monthly} {currency} per month")
 }
 
@@ -160,7 +210,16 @@ pub(crate) async fn announce_cost(client: &Client, flavor: Option<&str>, storage
 
 /// Sends a file to a `/content` endpoint.
 pub(crate) async fn upload(client: &Client, path: &str, file: &Path) -> Result<(), Failure> {
-    let (progress, size) = (Progress::new(), file.metadata().map_err(Failure::file("read", file))?.len());
+    let (progress, size) = (
+        Progress::new(),
+        file.metadata().map_err(Failure::file("read", file))?.len(),
+    );
     progress.update(format_args!("uploading {} MiB", size.div_ceil(1 << 20)));
-    Ok(client.request(Method::PUT, path).file(file).timeout(UPLOAD_TIMEOUT).send().await.map(drop)?)
+    Ok(client
+        .request(Method::PUT, path)
+        .file(file)
+        .timeout(UPLOAD_TIMEOUT)
+        .send()
+        .await
+        .map(drop)?)
 }

@@ -10,7 +10,10 @@ use crate::{format, output};
 
 /// The value of `--output` in resource commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
-#[expect(missing_docs, reason = "clap would print variant docs in every command's help")]
+#[expect(
+    missing_docs,
+    reason = "clap would print variant docs in every command's help"
+)]
 pub enum ResourceFormat {
     #[default]
     Table,
@@ -71,7 +74,8 @@ pub(crate) async fn discover(client: &Client) -> Result<Discovery, Failure> {
 pub(crate) fn find_kind<'a>(discovery: &'a Discovery, word: &str) -> Result<&'a KindInfo, Failure> {
     discovery.find(word).ok_or_else(|| {
         let plurals = format::join(discovery.kinds.iter().map(|kind| &kind.plural));
-        Failure::usage(format!("unknown resource kind {word:?}")).hint(format!("the kinds are {plurals}"))
+        Failure::usage(format!("unknown resource kind {word:?}"))
+            .hint(format!("the kinds are {plurals}"))
     })
 }
 

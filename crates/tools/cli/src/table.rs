@@ -49,7 +49,10 @@ impl Table {
     /// Creates a table; without headings it has no header row.
     pub fn new(headings: &[&str]) -> Self {
         let mut table = comfy_table::Table::new();
-        table.load_style(presets::NOTHING).force_no_tty().style_text_only();
+        table
+            .load_style(presets::NOTHING)
+            .force_no_tty()
+            .style_text_only();
         if !headings.is_empty() {
             table.set_header(headings);
         }
@@ -64,7 +67,9 @@ impl Table {
     /// Wraps cells so that no line exceeds `width` columns.
     #[must_use]
     pub fn wrapped(mut self, width: u16) -> Self {
-        self.0.set_width(width).set_content_arrangement(ContentArrangement::Dynamic);
+        self.0
+            .set_width(width)
+            .set_content_arrangement(ContentArrangement::Dynamic);
         self
     }
 
@@ -76,7 +81,10 @@ impl Table {
         for column in self.0.column_iter_mut() {
             column.set_padding((0, 2));
         }
-        self.0.lines().map(|line| line.trim_end().to_owned() + "\n").collect()
+        self.0
+            .lines()
+            .map(|line| line.trim_end().to_owned() + "\n")
+            .collect()
     }
 
     /// Writes the table to standard output.

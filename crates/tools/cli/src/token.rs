@@ -19,14 +19,21 @@ pub fn read(file: &Path) -> Result<JoinToken, Failure> {
     let read = opened.and_then(|file| file.take(BYTES_MAX).read_to_string(&mut text));
     read.map_err(|error| Failure::because(format!("cannot read {}", file.display()), &error))?;
     JoinToken::from_line(&text).map_err(|error| {
-        Failure::because(format!("{} does not contain a join token", file.display()), &error)
-            .hint("create one with `dujiang token create --host HOST --out FILE`")
+        Failure::because(
+            format!("{} does not contain a join token", file.display()),
+            &error,
+        )
+        .hint("create one with `dujiang token create --host HOST --out FILE`")
     })
 }
 
 /// Writes a token to a new file with mode 0600. Fails if the file exists.
 pub fn write(token: &JoinToken, file: &Path) -> Result<(), Failure> {
-    let created = OpenOptions::new().write(true).create_new(true).mode(files::MODE_SECRET).open(file);
+    let created = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(files::MODE_SECRET)
+        .open(file);
     let written = created.and_then(|mut created| writeln!(created, "{}", token.to_line()));
     written.map_err(|error| Failure::because(format!("cannot write {}", file.display()), &error))
 }

@@ -57,15 +57,22 @@ pub fn locate(explicit: Option<&Path>) -> Result<PathBuf, Failure> {
     match explicit {
         Some(data) => std::path::absolute(data).map_err(Failure::file("resolve", data)),
         None if nix::unistd::geteuid().is_root() => Ok("/var/lib/dujiang".into()),
-        None => xdg_dir("XDG_DATA_HOME", ".local/share").map_err(|failure| failure.hint("pass --data DIR")),
+        None => xdg_dir("XDG_DATA_HOME", ".local/share")
+            .map_err(|failure| failure.hint("pass --data DIR")),
     }
 }
 
 /// Dujiang's directory under an XDG base directory. The specification requires ignoring relative paths.
 pub fn xdg_dir(variable: &str, home_fallback: &str) -> Result<PathBuf, Failure> {
-    let absolute = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    let absolute = |name| {
+        std::env::var_os(name)
+            .map(PathBuf::from)
+            .filter(|path| path.is_absolute())
+    };
     let base = absolute(variable).or_else(|| Some(absolute("HOME")?.join(home_fallback)));
-    Ok(base.ok_or_else(|| Failure::usage(format!("neither {variable} nor HOME is set")))?.join("dujiang"))
+    Ok(base
+        .ok_or_else(|| Failure::usage(format!("neither {variable} nor HOME is set")))?
+        .join("dujiang"))
 }
 
 /// Identifies a data directory. It is written first and removed last.
@@ -103,7 +110,10 @@ impl RunState {
 
     /// Loads the state, if a platform is running in `data`.
     pub fn find(data: &Path) -> Result<Option<Self>, Failure> {
-        DataDir { path: data.to_owned() }.read(RUN_STATE_FILE)
+        DataDir {
+            path: data.to_owned(),
+        }
+        .read(RUN_STATE_FILE)
     }
 }
 
@@ -130,30 +140,46 @@ impl DataDir {
     /// directory has another secret.
     pub fn import_secret(path: &Path, file: &Path) -> Result<(), Failure> {
         let secret = fs::read(file).map_err(io_error("read", file))?;
-        if !data_encoding::HEXLOWER.decode(secret.trim_ascii()).is_ok_and(|bytes| bytes.len() == SECRET_BYTES)
+        if !data_encoding::HEXLOWER
+            .decode(secret.trim_ascii())
+            .is_ok_and(|bytes| bytes.len() == SECRET_BYTES)
         {
-            return Err(Failure::usage(format!("{} is not a platform secret", file.display())));
+            return Err(Failure::usage(format!(
+                "{} is not a platform secret",
+                file.display()
+            )));
         }
         let target = Self::create(path)?.join("secret");
         match files::if_exists(fs::read(&target)).map_err(io_error("read", &target))? {
-            None => {
-                files::write_durably(&target, &secret, files::MODE_SECRET).map_err(io_error("write", &target))
-            }
+            None => files::write_durably(&target, &secret, files::MODE_SECRET)
+                .map_err(io_error("write", &target)),
             Some(existing) if existing.trim_ascii() == secret.trim_ascii() => Ok(()),
-            Some(_) => Err(Failure::usage(format!("the platform in {} has another secret", path.display()))
-                .hint("select an empty directory with --data DIR")),
+            Some(_) => Err(Failure::usage(format!(
+                "the platform in {} has another secret",
+                path.display()
+            ))
+            .hint("select an empty directory with --data DIR")),
         }
     }
 
     /// Opens the directory, initializing it if it is missing or empty. Rejects foreign files and other formats.
     pub(crate) fn create(path: &Path) -> Result<Self, Failure> {
-        DirBuilder::new().recursive(true).mode(MODE_DIR).create(path).map_err(io_error("create", path))?;
+        DirBuilder::new()
+            .recursive(true)
+            .mode(MODE_DIR)
+            .create(path)
+            .map_err(io_error("create", path))?;
         let mut entries = fs::read_dir(path).map_err(io_error("read", path))?;
         // An interrupted first start can leave the marker's temporary file.
         let is_leftover = |name: &str| name.starts_with("dujiang.json.") || name == "lost+found";
-        if entries.all(|entry| entry.is_ok_and(|entry| is_leftover(&entry.file_name().to_string_lossy()))) {
-            let marker =
-                Marker { format: FORMAT, version: VERSION.to_owned(), uid: Uid::effective().as_raw() };
+        if entries
+            .all(|entry| entry.is_ok_and(|entry| is_leftover(&entry.file_name().to_string_lossy())))
+        {
+            let marker = Marker {
+                format: FORMAT,
+                version: VERSION.to_owned(),
+                uid: Uid::effective().as_raw(),
+            };
             fs::set_permissions(path, Permissions::from_mode(MODE_DIR))
                 .and_then(|()| files::write_json(&path.join(MARKER_FILE), &marker))
                 .map_err(io_error("initialize", path))?;
@@ -178,7 +204,9 @@ impl DataDir {
                 "the data in {} has format {format}; this build needs format {FORMAT}",
                 path.display()
             ))
-            .hint("run it with the build that created it, or start a new platform with --data DIR")),
+            .hint(
+                "run it with the build that created it, or start a new platform with --data DIR",
+            )),
         }
     }
 
@@ -187,19 +215,33 @@ impl DataDir {
         if !path.exists() {
             return Ok(None);
         }
-        let data = Self { path: fs::canonicalize(path).map_err(io_error("resolve", path))? };
-        let (Marker { format, version, uid }, path) = (data.marker()?, path.display());
+        let data = Self {
+            path: fs::canonicalize(path).map_err(io_error("resolve", path))?,
+        };
+        let (
+            Marker {
+                format,
+                version,
+                uid,
+            },
+            path,
+        ) = (data.marker()?, path.display());
         if format > FORMAT {
             return Err(Failure::failed(format!(
                 "{path} was created by dujiang {version}; this is {VERSION}"
             ))
-            .hint(format!("use dujiang {version} or later, or another directory with --data DIR")));
+            .hint(format!(
+                "use dujiang {version} or later, or another directory with --data DIR"
+            )));
         }
         if uid != Uid::effective().as_raw() {
             let user = User::from_uid(Uid::from_raw(uid)).ok().flatten();
             let owner = user.map_or_else(|| format!("uid {uid}"), |user| user.name);
-            return Err(Failure::failed(format!("the platform in {path} belongs to {owner}"))
-                .hint(format!("run this as {owner}, or select another directory with --data DIR")));
+            return Err(
+                Failure::failed(format!("the platform in {path} belongs to {owner}")).hint(
+                    format!("run this as {owner}, or select another directory with --data DIR"),
+                ),
+            );
         }
         Ok(Some(data))
     }
@@ -248,7 +290,8 @@ impl DataDir {
 
     /// The etcd members that have data here, whether or not the manifest defines them.
     pub(crate) fn etcd_members(&self) -> BTreeSet<DcId> {
-        let names = children(&self.join("dc")).filter_map(|dir| dir.file_name()?.to_str()?.parse().ok());
+        let names =
+            children(&self.join("dc")).filter_map(|dir| dir.file_name()?.to_str()?.parse().ok());
         names.filter(|dc| self.etcd_dir(dc).exists()).collect()
     }
 
@@ -277,8 +320,12 @@ impl DataDir {
         let try_lock = || -> io::Result<_> {
             // An interrupted purge may have removed the directory.
             fs::create_dir_all(self.join("run"))?;
-            let mut file =
-                OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path)?;
+            let mut file = OpenOptions::new()
+                .read(true)
+                .write(true)
+                .create(true)
+                .truncate(false)
+                .open(&path)?;
             match file.try_lock() {
                 Ok(()) => {
                     file.set_len(0)?;
@@ -301,8 +348,11 @@ impl DataDir {
         if !self.join(PURGING).exists() {
             return Ok(());
         }
-        Err(Failure::failed(format!("{} is incomplete: its removal was interrupted", self.path.display()))
-            .hint("repeat the interrupted command, or use another directory with --data DIR"))
+        Err(Failure::failed(format!(
+            "{} is incomplete: its removal was interrupted",
+            self.path.display()
+        ))
+        .hint("repeat the interrupted command, or use another directory with --data DIR"))
     }
 
     /// Deletes the directory, and any shared memory that killed databases have left.
@@ -310,12 +360,17 @@ impl DataDir {
         // Best effort: the disk may be full.
         let _ = fs::write(self.join(PURGING), "");
         if let Ok(installation) = Installation::find() {
-            self.replica_dirs().for_each(|dir| shared_memory::release_all(&installation, &dir));
+            self.replica_dirs()
+                .for_each(|dir| shared_memory::release_all(&installation, &dir));
         }
         for entry in fs::read_dir(&self.path).map_err(io_error("read", &self.path))? {
             let path = entry.map_err(io_error("read", &self.path))?.path();
             if !path.ends_with(MARKER_FILE) && !path.ends_with(PURGING) {
-                let remove = if path.is_dir() { fs::remove_dir_all } else { fs::remove_file };
+                let remove = if path.is_dir() {
+                    fs::remove_dir_all
+                } else {
+                    fs::remove_file
+                };
                 remove(&path).map_err(io_error("remove", &path))?;
             }
         }
@@ -328,8 +383,11 @@ impl DataDir {
 
     fn marker(&self) -> Result<Marker, Failure> {
         self.read(MARKER_FILE)?.ok_or_else(|| {
-            Failure::failed(format!("{} is not a Dujiang data directory", self.path.display()))
-                .hint("select another directory with --data DIR; `up` needs a new or empty one")
+            Failure::failed(format!(
+                "{} is not a Dujiang data directory",
+                self.path.display()
+            ))
+            .hint("select another directory with --data DIR; `up` needs a new or empty one")
         })
     }
 
@@ -344,25 +402,31 @@ impl DataDir {
                 "{} is missing, and database passwords depend on it",
                 path.display()
             ))
-            .hint("restore the file from a backup, or copy it from a control host of this platform"));
+            .hint(
+                "restore the file from a backup, or copy it from a control host of this platform",
+            ));
         }
         let secret = data_encoding::HEXLOWER.encode(&rand::random::<[u8; SECRET_BYTES]>());
-        files::write_durably(&path, secret.as_bytes(), files::MODE_SECRET).map_err(io_error("write", &path))
+        files::write_durably(&path, secret.as_bytes(), files::MODE_SECRET)
+            .map_err(io_error("write", &path))
     }
 }
 
 /// The entries of a directory; none if it cannot be read.
 pub fn children(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
+    fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path())
 }
 
 fn io_error(action: &str, path: &Path) -> impl Fn(io::Error) -> Failure {
     move |error| {
         let (kind, failure) = (error.kind(), Failure::file(action, path)(error));
         match kind {
-            ErrorKind::PermissionDenied => {
-                failure.hint("run this as the directory's owner, or select another one with --data DIR")
-            }
+            ErrorKind::PermissionDenied => failure
+                .hint("run this as the directory's owner, or select another one with --data DIR"),
             ErrorKind::StorageFull => failure.hint("free disk space and try again"),
             ErrorKind::ReadOnlyFilesystem | ErrorKind::NotADirectory | ErrorKind::AlreadyExists => {
                 failure.hint("select a writable directory with --data DIR")
@@ -396,7 +460,10 @@ pub(crate) mod tests {
         let data = DataDir::prepare(&path).unwrap();
         let secret = fs::read_to_string(path.join("secret")).unwrap();
         assert_eq!(secret.len(), 2 * SECRET_BYTES);
-        assert_eq!(fs::metadata(path.join("secret")).unwrap().mode() & 0o777, 0o600);
+        assert_eq!(
+            fs::metadata(path.join("secret")).unwrap().mode() & 0o777,
+            0o600
+        );
         assert_eq!(DataDir::prepare(&path).unwrap(), data);
         assert_eq!(fs::read_to_string(path.join("secret")).unwrap(), secret);
         let lock = data.lock().unwrap().unwrap();
@@ -442,10 +509,20 @@ pub(crate) mod tests {
         let (_dir, path) = scratch();
         let data = DataDir::prepare(&path).unwrap();
         let me = Uid::effective().as_raw();
-        for (format, uid, expected) in
-            [(FORMAT + 1, me, "9.0.0"), (FORMAT, 4_242_424, "uid 4242424"), (3, me, "has format 3")]
-        {
-            data.write(MARKER_FILE, &Marker { format, version: "9.0.0".to_owned(), uid }).unwrap();
+        for (format, uid, expected) in [
+            (FORMAT + 1, me, "9.0.0"),
+            (FORMAT, 4_242_424, "uid 4242424"),
+            (3, me, "has format 3"),
+        ] {
+            data.write(
+                MARKER_FILE,
+                &Marker {
+                    format,
+                    version: "9.0.0".to_owned(),
+                    uid,
+                },
+            )
+            .unwrap();
             assert_rejected(&path, expected);
         }
         DataDir::find(&path).unwrap().unwrap().purge().unwrap();

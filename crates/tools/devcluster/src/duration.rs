@@ -6,11 +6,17 @@ use jiff::{Span, SpanRelativeTo};
 
 /// Parses a non-negative duration such as `500ms`, `1h30m` or `90d`. A bare number is in seconds.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let span = || text.parse::<Span>()?.to_duration(SpanRelativeTo::days_are_24_hours())?.try_into();
+    let span = || {
+        text.parse::<Span>()?
+            .to_duration(SpanRelativeTo::days_are_24_hours())?
+            .try_into()
+    };
     text.parse::<u32>()
         .map(|seconds| Duration::from_secs(seconds.into()))
         .or_else(|_| span())
-        .map_err(|_: jiff::Error| format!("{text:?} is not a duration such as 500ms, 30s, 5m, 2h or 90d"))
+        .map_err(|_: jiff::Error| {
+            format!("{text:?} is not a duration such as 500ms, 30s, 5m, 2h or 90d")
+        })
 }
 
 #[cfg(test)]
@@ -19,10 +25,17 @@ mod tests {
 
     #[test]
     fn parses_durations() {
-        let parsed =
-            ["30", "5m", "2d", "250ms", "1.5s"].map(|text| parse_duration(text).unwrap().as_millis());
+        let parsed = ["30", "5m", "2d", "250ms", "1.5s"]
+            .map(|text| parse_duration(text).unwrap().as_millis());
         assert_eq!(parsed, [30_000, 300_000, 172_800_000, 250, 1_500]);
-        for invalid in ["", "s", "-1s", "1y", "99999999999999999999s", "9999999999999999999h"] {
+        for invalid in [
+            "",
+            "s",
+            "-1s",
+            "1y",
+            "99999999999999999999s",
+            "9999999999999999999h",
+        ] {
             assert!(parse_duration(invalid).is_err(), "{invalid}");
         }
     }

@@ -18,7 +18,10 @@ fn public_dir(data: &Path) -> PathBuf {
 
 /// Loads the signing key. Generates one if it is missing or uses another algorithm than requested; former
 /// public keys are retained, so that old reports stay verifiable.
-pub fn load_or_generate(data: &Path, algorithm: Option<SignatureAlgorithm>) -> Result<Signer, Failure> {
+pub fn load_or_generate(
+    data: &Path,
+    algorithm: Option<SignatureAlgorithm>,
+) -> Result<Signer, Failure> {
     let path = key_path(data);
     if path.exists() {
         let pem = fs::read_to_string(&path).map_err(Failure::file("read", &path))?;
@@ -50,7 +53,10 @@ pub fn public_keys(data: &Path) -> Result<Vec<PublicKey>, Failure> {
         Failure::file("read", &dir)(e)
             .hint("pass the public key with --key FILE, or the data directory with --data DIR")
     })?;
-    entries.flatten().map(|entry| read_public(&entry.path())).collect()
+    entries
+        .flatten()
+        .map(|entry| read_public(&entry.path()))
+        .collect()
 }
 
 /// Loads a public key from a PEM file.
@@ -67,15 +73,26 @@ mod tests {
     #[test]
     fn rotates_only_when_algorithm_changes() {
         let dir = tempfile::tempdir().unwrap();
-        let fingerprint = |algorithm| load_or_generate(dir.path(), algorithm).unwrap().public().fingerprint();
+        let fingerprint = |algorithm| {
+            load_or_generate(dir.path(), algorithm)
+                .unwrap()
+                .public()
+                .fingerprint()
+        };
         let first = fingerprint(None);
         assert_eq!(fingerprint(Some(SignatureAlgorithm::Ed25519)), first);
-        assert_eq!(fs::metadata(key_path(dir.path())).unwrap().mode() & 0o777, 0o600);
+        assert_eq!(
+            fs::metadata(key_path(dir.path())).unwrap().mode() & 0o777,
+            0o600
+        );
         let second = fingerprint(Some(SignatureAlgorithm::Sm2));
         assert!(second.starts_with("sm2:sm3:"), "{second}");
         assert_eq!(fingerprint(None), second);
-        let mut fingerprints: Vec<String> =
-            public_keys(dir.path()).unwrap().iter().map(PublicKey::fingerprint).collect();
+        let mut fingerprints: Vec<String> = public_keys(dir.path())
+            .unwrap()
+            .iter()
+            .map(PublicKey::fingerprint)
+            .collect();
         fingerprints.sort();
         assert_eq!(fingerprints, [first, second]);
     }

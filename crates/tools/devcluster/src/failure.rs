@@ -25,7 +25,11 @@ pub struct Failure {
 
 impl Failure {
     fn new(exit_code: u8, message: impl Into<String>) -> Self {
-        Self { exit_code, message: message.into(), hint: None }
+        Self {
+            exit_code,
+            message: message.into(),
+            hint: None,
+        }
     }
 
     /// A general failure (exit code 1).
@@ -83,7 +87,11 @@ impl Failure {
 
 impl From<Problem> for Failure {
     fn from(problem: Problem) -> Self {
-        let detail: &str = if problem.detail.is_empty() { &problem.title } else { &problem.detail };
+        let detail: &str = if problem.detail.is_empty() {
+            &problem.title
+        } else {
+            &problem.detail
+        };
         let message = format!("{detail} [{}]", problem.code);
         match problem.platform_code() {
             Some(
@@ -95,7 +103,9 @@ impl From<Problem> for Failure {
                 | Code::NoCapacity,
             ) => Self::rejected(message),
             Some(Code::RequestInvalid | Code::RouteUnknown) => Self::usage(message),
-            Some(Code::SessionRequired) => Self::failed(message).hint("sign in again with `dujiang login`"),
+            Some(Code::SessionRequired) => {
+                Self::failed(message).hint("sign in again with `dujiang login`")
+            }
             _ => Self::failed(message),
         }
     }
@@ -107,8 +117,9 @@ impl From<dujiang_client::Error> for Failure {
         match error {
             Problem(problem) => problem.into(),
             Config(message) => Self::usage(message),
-            Unreachable { .. } | Stream(_) => Self::unreachable(chain(&error))
-                .hint("start the platform with `dujiang up`, or select another one with --control URL"),
+            Unreachable { .. } | Stream(_) => Self::unreachable(chain(&error)).hint(
+                "start the platform with `dujiang up`, or select another one with --control URL",
+            ),
             _ => Self::failed(chain(&error)),
         }
     }

@@ -8,7 +8,9 @@ use std::time::{Duration, SystemTime};
 use dujiang_agent::IdentityDir;
 use dujiang_api::HostId;
 use dujiang_api::host::HostSpec;
-use dujiang_pki::{Bundle, CaDirectory, CertificateAuthority, Error, Identity, Role, SpiffeId, ca_file};
+use dujiang_pki::{
+    Bundle, CaDirectory, CertificateAuthority, Error, Identity, Role, SpiffeId, ca_file,
+};
 use dujiang_service::files;
 
 use crate::data_dir::{DataDir, operator_file};
@@ -33,11 +35,16 @@ pub(crate) struct Issuer {
 impl Issuer {
     /// Loads the CAs, creating them on the first start.
     pub(crate) fn prepare(data: &DataDir, manifest: &Manifest) -> Result<Self, Failure> {
-        let prepared = CaDirectory::of(data.path()).prepare(&manifest.platform, manifest.identities);
+        let prepared =
+            CaDirectory::of(data.path()).prepare(&manifest.platform, manifest.identities);
         prepared.map_err(|error| Failure::because("cannot create the platform CA", &error))?;
         let (issuer, path) = (Self::open(data)?, ca_file(data.path()));
-        files::write_atomically(&path, issuer.ca.certificate().as_bytes(), files::MODE_PUBLIC)
-            .map_err(Failure::file("write", &path))?;
+        files::write_atomically(
+            &path,
+            issuer.ca.certificate().as_bytes(),
+            files::MODE_PUBLIC,
+        )
+        .map_err(Failure::file("write", &path))?;
         Ok(issuer)
     }
 
@@ -47,7 +54,12 @@ impl Issuer {
             let ca_dir = CaDirectory::of(data.path());
             let (ca, store_ca) = (Arc::new(ca_dir.platform()?), ca_dir.store()?);
             let operator = SpiffeId::operator(ca.platform(), &certificate_name(&current_user()))?;
-            Ok(Self { ca, store_ca, operator, operator_file: operator_file(data.path()) })
+            Ok(Self {
+                ca,
+                store_ca,
+                operator,
+                operator_file: operator_file(data.path()),
+            })
         };
         load().map_err(|error: Error| Failure::because("cannot load the platform CA", &error))
     }
@@ -58,7 +70,8 @@ impl Issuer {
             let name = SpiffeId::operator(self.ca.platform(), SUPERVISOR)?;
             Identity::from_ca(Arc::clone(&self.ca), &name, &[])
         };
-        issue().map_err(|error| Failure::because("cannot issue the supervisor's certificate", &error))
+        issue()
+            .map_err(|error| Failure::because("cannot issue the supervisor's certificate", &error))
     }
 
     /// Issues missing or expiring certificates for agents and etcd members. Running agents renew them
@@ -72,7 +85,9 @@ impl Issuer {
 
     /// Renews the witness's certificates if due. A witness has no connection to a control server.
     pub(crate) fn renew_witness(&self, data: &DataDir, manifest: &Manifest) -> Result<(), Failure> {
-        let Some(witness) = &manifest.witness else { return Ok(()) };
+        let Some(witness) = &manifest.witness else {
+            return Ok(());
+        };
         self.renew_host(
             data,
             &HostId::from(&witness.name),
@@ -81,9 +96,15 @@ impl Issuer {
     }
 
     /// Renews the certificates of a host's agent and, on a control host, of its etcd member.
-    pub(crate) fn renew_host(&self, data: &DataDir, name: &HostId, host: &HostSpec) -> Result<(), Failure> {
-        let failed =
-            |error: &dyn std::error::Error| Failure::because("cannot write an agent's certificate", error);
+    pub(crate) fn renew_host(
+        &self,
+        data: &DataDir,
+        name: &HostId,
+        host: &HostSpec,
+    ) -> Result<(), Failure> {
+        let failed = |error: &dyn std::error::Error| {
+            Failure::because("cannot write an agent's certificate", error)
+        };
         let (dc, addresses) = (&host.dc, [host.address]);
         let identities = IdentityDir::of(data.path(), dc);
         identities.create().map_err(|error| failed(&error))?;
@@ -93,19 +114,26 @@ impl Issuer {
             required.push((name_of(Role::Store), &self.store_ca));
         }
         for (name, ca) in required {
-            renew(ca, &name, &addresses, &identities.file(&name)).map_err(|error| failed(&error))?;
+            renew(ca, &name, &addresses, &identities.file(&name))
+                .map_err(|error| failed(&error))?;
         }
         Ok(())
     }
 
     /// Renews the local operator's certificate if due.
     pub(crate) fn renew_operator(&self) -> Result<(), Failure> {
-        renew(&self.ca, &self.operator, &[], &self.operator_file)
-            .map_err(|error: Error| Failure::because("cannot write the operator's certificate", &error))
+        renew(&self.ca, &self.operator, &[], &self.operator_file).map_err(|error: Error| {
+            Failure::because("cannot write the operator's certificate", &error)
+        })
     }
 }
 
-fn renew(ca: &CertificateAuthority, name: &SpiffeId, addresses: &[IpAddr], file: &Path) -> Result<(), Error> {
+fn renew(
+    ca: &CertificateAuthority,
+    name: &SpiffeId,
+    addresses: &[IpAddr],
+    file: &Path,
+) -> Result<(), Error> {
     if !is_due(file, name) {
         return Ok(());
     }

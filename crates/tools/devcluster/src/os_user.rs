@@ -7,17 +7,35 @@ const NAME_LEN_MAX: usize = 60;
 
 /// Returns the current user's name; under `sudo`, that of the invoking user.
 pub fn current_user() -> String {
-    let sudo_user = std::env::var("SUDO_USER").ok().filter(|name| !name.is_empty());
+    let sudo_user = std::env::var("SUDO_USER")
+        .ok()
+        .filter(|name| !name.is_empty());
     sudo_user
-        .or_else(|| User::from_uid(Uid::current()).ok().flatten().map(|user| user.name))
+        .or_else(|| {
+            User::from_uid(Uid::current())
+                .ok()
+                .flatten()
+                .map(|user| user.name)
+        })
         .unwrap_or_else(|| format!("uid {}", Uid::current()))
 }
 
 /// Converts a user name into a valid certificate name: lowercase letters, digits and hyphens, starting with a
 /// letter.
 pub(crate) fn certificate_name(user: &str) -> String {
-    let sanitize = |c: char| if c.is_ascii_lowercase() || c.is_ascii_digit() { c } else { '-' };
-    let name: String = user.to_lowercase().chars().map(sanitize).take(NAME_LEN_MAX).collect();
+    let sanitize = |c: char| {
+        if c.is_ascii_lowercase() || c.is_ascii_digit() {
+            c
+        } else {
+            '-'
+        }
+    };
+    let name: String = user
+        .to_lowercase()
+        .chars()
+        .map(sanitize)
+        .take(NAME_LEN_MAX)
+        .collect();
     let name = name.trim_matches('-');
     if name.starts_with(|c: char| c.is_ascii_lowercase()) {
         name.to_owned()

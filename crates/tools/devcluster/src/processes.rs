@@ -22,7 +22,9 @@ pub(crate) fn belongs_to(pid: i32, data: &Path) -> bool {
 
 /// The data directory of the platform to which a process belongs, if any.
 pub(crate) fn platform_of(pid: i32) -> Option<PathBuf> {
-    proc::env_var(pid, ENV_RECORD).and(proc::env_var(pid, ENV_DATA)).map(PathBuf::from)
+    proc::env_var(pid, ENV_RECORD)
+        .and(proc::env_var(pid, ENV_DATA))
+        .map(PathBuf::from)
 }
 
 /// Lists the live processes of a platform or of one data center, except the current process.
@@ -31,10 +33,16 @@ pub fn list(data: &Path, dc: Option<&DcId>) -> Vec<i32> {
     let matches = |&pid: &i32| {
         pid != Pid::this().as_raw()
             && belongs_to(pid, data)
-            && variable.as_ref().is_none_or(|variable| proc::has_env(pid, variable))
+            && variable
+                .as_ref()
+                .is_none_or(|variable| proc::has_env(pid, variable))
             && proc::is_alive(pid)
     };
-    proc::pids().unwrap_or_default().into_iter().filter(matches).collect()
+    proc::pids()
+        .unwrap_or_default()
+        .into_iter()
+        .filter(matches)
+        .collect()
 }
 
 /// Simulates a power failure by killing all processes of a data center. Returns the number of signals sent.
@@ -59,5 +67,7 @@ pub(crate) async fn sweep(data: &Path, grace: Duration) -> usize {
 }
 
 fn signal_all(pids: &[i32], signal: Signal) -> usize {
-    pids.iter().filter(|&&pid| kill(Pid::from_raw(pid), signal).is_ok()).count()
+    pids.iter()
+        .filter(|&&pid| kill(Pid::from_raw(pid), signal).is_ok())
+        .count()
 }

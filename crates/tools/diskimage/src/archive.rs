@@ -27,10 +27,16 @@ pub(crate) fn convert(
 ) -> Result<Findings, Error> {
     let file = File::open(source).map_err(Error::io("open", source))?;
     if let Some(program) = decompressor {
-        let (stdout, pipe) =
-            io::pipe().map_err(|error| Error::Program { program, reason: error.to_string() })?;
+        let (stdout, pipe) = io::pipe().map_err(|error| Error::Program {
+            program,
+            reason: error.to_string(),
+        })?;
         let mut command = process::command(program, bytes_max, 1 << 20);
-        let process = Process::spawn(program, command.arg("-dc").stdin(file).stdout(pipe), work_dir)?;
+        let process = Process::spawn(
+            program,
+            command.arg("-dc").stdin(file).stdout(pipe),
+            work_dir,
+        )?;
         // The command holds the write end of the pipe, which would never report the end of the data.
         drop(command);
         let meter = Meter::default();
@@ -44,7 +50,9 @@ pub(crate) fn convert(
         copy(file, &Meter::default(), &mut writer, bytes_max)?;
     }
     let (tree, output) = writer.finish()?;
-    preflight::run(&tree, Target::Container, &|_, offset, length| read_at(&output, offset, length))
+    preflight::run(&tree, Target::Container, &|_, offset, length| {
+        read_at(&output, offset, length)
+    })
 }
 
 #[derive(Default)]
@@ -66,11 +74,15 @@ impl<R: Read> Read for Metered<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let Self(input, meter) = self;
         if meter.position.get() > meter.limit.get() {
-            return Err(io::Error::other(format!("headers or padding exceed {HEADER_BYTES_MAX} bytes")));
+            return Err(io::Error::other(format!(
+                "headers or padding exceed {HEADER_BYTES_MAX} bytes"
+            )));
         }
         let length = input.read(buffer)?;
         meter.position.set(meter.position.get() + length as u64);
-        meter.ended.set(meter.ended.get() || (length == 0 && !buffer.is_empty()));
+        meter
+            .ended
+            .set(meter.ended.get() || (length == 0 && !buffer.is_empty()));
         Ok(length)
     }
 }
@@ -79,9 +91,15 @@ fn copy(input: impl Read, meter: &Meter, writer: &mut Writer, bytes_max: u64) ->
     let mut input = Metered(BufReader::with_capacity(1 << 16, input), meter);
     meter.allow(HEADER_BYTES_MAX);
     let mut first = Vec::new();
-    input.by_ref().take(512).read_to_end(&mut first).map_err(Error::corrupt)?;
+    input
+        .by_ref()
+        .take(512)
+        .read_to_end(&mut first)
+        .map_err(Error::corrupt)?;
     if first.get(257..262) != Some(b"ustar") {
-        return Err(Error::corrupt("the data is not a tar archive (a disk must be decompressed first)"));
+        return Err(Error::corrupt(
+            "the data is not a tar archive (a disk must be decompressed first)",
+        ));
     }
     let mut archive = Archive::new(first.as_slice().chain(&mut input));
     for entry in archive.entries().map_err(Error::corrupt)? {
@@ -90,7 +108,10 @@ fn copy(input: impl Read, meter: &Meter, writer: &mut Writer, bytes_max: u64) ->
         copy_entry(&mut entry, writer)?;
         // Dropped members and pax headers take more room in the input than in the output, but not without bounds.
         if meter.position.get() / 4 > bytes_max {
-            return Err(Error::TooLarge { what: "the decompressed archive".to_owned(), bytes_max });
+            return Err(Error::TooLarge {
+                what: "the decompressed archive".to_owned(),
+                bytes_max,
+            });
         }
         meter.allow(HEADER_BYTES_MAX);
     }
@@ -124,7 +145,11 @@ fn copy_entry(entry: &mut Entry<impl Read>, writer: &mut Writer) -> Result<(), E
         uid: id(header.uid())?,
         gid: id(header.gid())?,
         // A time before 1970 is negative.
-        mtime: header.mtime().ok().filter(|mtime| i64::try_from(*mtime).is_ok()).unwrap_or(0),
+        mtime: header
+            .mtime()
+            .ok()
+            .filter(|mtime| i64::try_from(*mtime).is_ok())
+            .unwrap_or(0),
     };
     let target;
     let member = match kind {
@@ -149,15 +174,29 @@ fn copy_entry(entry: &mut Entry<impl Read>, writer: &mut Writer) -> Result<(), E
         }
     };
     let mut xattrs = false;
-    for record in entry.pax_extensions().map_err(Error::corrupt)?.into_iter().flatten().flatten() {
+    for record in entry
+        .pax_extensions()
+        .map_err(Error::corrupt)?
+        .into_iter()
+        .flatten()
+        .flatten()
+    {
         let key = record.key_bytes();
         // The parser would return the sparse map as the file's content.
         if key.starts_with(b"GNU.sparse.") {
-            return Err(Error::entry(&path, "sparse files are supported only in the GNU format, not in pax"));
+            return Err(Error::entry(
+                &path,
+                "sparse files are supported only in the GNU format, not in pax",
+            ));
         }
-        xattrs |=
-            [&b"SCHILY.xattr."[..], b"SCHILY.acl.", b"RHT.security."].iter().any(|p| key.starts_with(p));
+        xattrs |= [&b"SCHILY.xattr."[..], b"SCHILY.acl.", b"RHT.security."]
+            .iter()
+            .any(|p| key.starts_with(p));
     }
     writer.tree.xattrs += u64::from(xattrs);
-    writer.append(&path, attributes, member.unwrap_or_else(|| Member::File(entry.size(), entry)))
+    writer.append(
+        &path,
+        attributes,
+        member.unwrap_or_else(|| Member::File(entry.size(), entry)),
+    )
 }

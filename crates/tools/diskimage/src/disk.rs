@@ -52,7 +52,14 @@ impl<'a> Disk<'a> {
             _ => {}
         }
         let file_size = path.metadata().map_err(Error::io("read", path))?.len();
-        let mut disk = Self { path, driver, virtual_size: 0, bytes_max, work_dir, file_size };
+        let mut disk = Self {
+            path,
+            driver,
+            virtual_size: 0,
+            bytes_max,
+            work_dir,
+            file_size,
+        };
         let (exit, stdout) = disk.query("info")?;
         exit.check()?;
         let info: Info = serde_json::from_reader(BufReader::new(stdout)).map_err(Error::corrupt)?;
@@ -86,7 +93,9 @@ impl<'a> Disk<'a> {
             let line = line.map_err(Error::io("read from", self.work_dir))?;
             let mapping: Mapping =
                 serde_json::from_str(line.trim_matches(['[', ']', ','])).map_err(Error::corrupt)?;
-            let end = mapping.offset.map_or(0, |offset| offset.saturating_add(mapping.length));
+            let end = mapping
+                .offset
+                .map_or(0, |offset| offset.saturating_add(mapping.length));
             if mapping.data && end > self.file_size {
                 return Err(Error::corrupt(format!(
                     "the image needs {end} bytes, but has {}",
@@ -98,21 +107,34 @@ impl<'a> Disk<'a> {
     }
 
     fn query(&self, subcommand: &str) -> Result<(Exit, File), Error> {
-        let mut command =
-            process::command(QEMU_IMG, self.virtual_size / 64, (1 << 20) + self.virtual_size / 2);
-        command.args([subcommand, "--output=json", "-f", self.driver]).arg(self.path);
+        let mut command = process::command(
+            QEMU_IMG,
+            self.virtual_size / 64,
+            (1 << 20) + self.virtual_size / 2,
+        );
+        command
+            .args([subcommand, "--output=json", "-f", self.driver])
+            .arg(self.path);
         process::output(QEMU_IMG, &mut command, self.work_dir)
     }
 
     pub(crate) fn convert(&self, driver: &str, output: &Path) -> Result<(), Error> {
         let mut command = process::command(QEMU_IMG, self.virtual_size, self.bytes_max);
-        command.args(["convert", "-f", self.driver, "-O", driver]).arg(self.path).arg(output);
+        command
+            .args(["convert", "-f", self.driver, "-O", driver])
+            .arg(self.path)
+            .arg(output);
         let exit = Process::spawn(QEMU_IMG, &mut command, self.work_dir)?.wait()?;
         if exit.status.signal() == Some(SIGXFSZ) || exit.message.contains("File too large") {
-            return Err(Error::TooLarge { what: format!("the {driver} image"), bytes_max: self.bytes_max });
+            return Err(Error::TooLarge {
+                what: format!("the {driver} image"),
+                bytes_max: self.bytes_max,
+            });
         }
         if exit.message.contains("No space left on device") {
-            return Err(Error::io("write", output)(std::io::ErrorKind::StorageFull.into()));
+            return Err(Error::io("write", output)(
+                std::io::ErrorKind::StorageFull.into(),
+            ));
         }
         exit.check()
     }
@@ -137,7 +159,8 @@ fn check_vmdk(path: &Path) -> Result<(), Error> {
     // QEMU looks for a parent in these 20 sectors, wherever the header places the descriptor.
     let head = read_at(path, 0, 21 * 512)?;
     let descriptor = String::from_utf8_lossy(&head[512..]);
-    let single_file = ["monolithicSparse", "streamOptimized"].map(|kind| format!("createType=\"{kind}\""));
+    let single_file =
+        ["monolithicSparse", "streamOptimized"].map(|kind| format!("createType=\"{kind}\""));
     // With a capacity of zero, QEMU opens the extents that the embedded descriptor names.
     if !head.starts_with(b"KDMV")
         || le(&head, 12, 8) == 0

@@ -3,8 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-const EXPORT: &str =
-    "export an archive from the running system with `tar --one-file-system --numeric-owner -C / -cf FILE .`";
+const EXPORT: &str = "export an archive from the running system with `tar --one-file-system --numeric-owner -C / -cf FILE .`";
 
 /// A source that cannot be converted.
 #[derive(Debug, thiserror::Error)]
@@ -31,7 +30,9 @@ pub enum Error {
     #[error("{} is not a regular file with a tar archive or a raw, qcow2 or VMDK disk; convert it to one", .0.display())]
     UnknownFormat(PathBuf),
     /// The target is a virtual machine, but the source is an archive or compressed.
-    #[error("a virtual machine needs an uncompressed disk, not {0}; unpack the disk, or import a container")]
+    #[error(
+        "a virtual machine needs an uncompressed disk, not {0}; unpack the disk, or import a container"
+    )]
     NotADisk(String),
     /// The disk image depends on other files, or on a key.
     #[error(
@@ -53,7 +54,9 @@ pub enum Error {
         reason: String,
     },
     /// The output or the virtual size is above the limit.
-    #[error("{what} exceeds the limit of {bytes_max} bytes; make the source smaller, or raise the limit")]
+    #[error(
+        "{what} exceeds the limit of {bytes_max} bytes; make the source smaller, or raise the limit"
+    )]
     TooLarge {
         /// What is too large.
         what: String,
@@ -64,7 +67,11 @@ pub enum Error {
 
 impl Error {
     pub(crate) fn io(action: &'static str, path: &Path) -> impl Fn(io::Error) -> Self {
-        move |error| Self::Io { action, path: path.to_owned(), error }
+        move |error| Self::Io {
+            action,
+            path: path.to_owned(),
+            error,
+        }
     }
 
     pub(crate) fn corrupt(reason: impl std::fmt::Display) -> Self {
@@ -72,11 +79,18 @@ impl Error {
     }
 
     pub(crate) fn entry(path: &[u8], reason: impl Into<String>) -> Self {
-        Self::Entry { path: printable(path), reason: reason.into() }
+        Self::Entry {
+            path: printable(path),
+            reason: reason.into(),
+        }
     }
 }
 
 /// Shortens untrusted text and replaces its control characters, so that it is safe to print on a terminal.
 pub(crate) fn printable(text: &[u8]) -> String {
-    String::from_utf8_lossy(text).chars().take(300).map(|c| if c.is_control() { ' ' } else { c }).collect()
+    String::from_utf8_lossy(text)
+        .chars()
+        .take(300)
+        .map(|c| if c.is_control() { ' ' } else { c })
+        .collect()
 }

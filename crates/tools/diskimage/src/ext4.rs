@@ -34,12 +34,19 @@ pub(crate) fn read(
     writer: Option<Writer>,
 ) -> Result<Findings, Error> {
     let disk = File::open(raw).map_err(Error::io("open", raw))?;
-    let target = if writer.is_some() { Target::Container } else { Target::VirtualMachine };
+    let target = if writer.is_some() {
+        Target::Container
+    } else {
+        Target::VirtualMachine
+    };
     let writer = writer.unwrap_or_default();
     let heartbeat = Arc::clone(&writer.heartbeat);
     let (sender, receiver) = mpsc::channel();
     let work = move || drop(sender.send(read_root(&Rc::new(disk), &partitions, writer, target)));
-    thread::Builder::new().name("ext4".to_owned()).spawn(work).map_err(Error::io("read", raw))?;
+    thread::Builder::new()
+        .name("ext4".to_owned())
+        .spawn(work)
+        .map_err(Error::io("read", raw))?;
     loop {
         let before = heartbeat.load(Ordering::Relaxed);
         match receiver.recv_timeout(STALL_TIMEOUT) {
@@ -76,12 +83,19 @@ fn read_root(
                         continue;
                     }
                     Ok(_) => "lacks /etc or /sbin".to_owned(),
-                    Err(error @ Ext4Error::Incompatible(_)) => format!("is not supported ({error})"),
-                    Err(error) => return Err(Error::corrupt(format!("{}: {error}", partition.name))),
+                    Err(error @ Ext4Error::Incompatible(_)) => {
+                        format!("is not supported ({error})")
+                    }
+                    Err(error) => {
+                        return Err(Error::corrupt(format!("{}: {error}", partition.name)));
+                    }
                 }
             }
         } else {
-            format!("contains {}", partition.content.unwrap_or("no known file system"))
+            format!(
+                "contains {}",
+                partition.content.unwrap_or("no known file system")
+            )
         };
         others.push(format!("{} {reason}", partition.name));
     }
@@ -95,7 +109,11 @@ fn read_root(
     let (tree, _) = writer.finish()?;
     let mut findings = preflight::run(&tree, target, &|path, _, length| {
         let mut data = vec![0; length];
-        reader.open(path)?.content.read_exact(&mut data).map_err(unreadable(path))?;
+        reader
+            .open(path)?
+            .content
+            .read_exact(&mut data)
+            .map_err(unreadable(path))?;
         Ok(data)
     })?;
     // Only regular files are counted, so the absence of extended attributes is never certain.
@@ -105,7 +123,10 @@ fn read_root(
     }
     findings.checks.push(match roots.len() {
         1 => Check::pass("root", format!("the root file system is on {name}")),
-        count => Check::warning("root", format!("the disk has {count} root file systems; {name} was read")),
+        count => Check::warning(
+            "root",
+            format!("the disk has {count} root file systems; {name} was read"),
+        ),
     });
     Ok(findings)
 }
@@ -141,18 +162,27 @@ struct OpenFile {
 
 impl Reader {
     fn open(&self, path: &[u8]) -> Result<OpenFile, Error> {
-        let file = self.fs.open(absolute(path).as_slice()).map_err(unreadable(path))?;
+        let file = self
+            .fs
+            .open(absolute(path).as_slice())
+            .map_err(unreadable(path))?;
         // Only the `Debug` output has the inode number. The tests fail if its format changes.
         let debug = format!("{file:?}");
-        let number =
-            debug.strip_prefix("File { inode: ").and_then(|rest| rest.split(',').next()?.parse().ok());
+        let number = debug
+            .strip_prefix("File { inode: ")
+            .and_then(|rest| rest.split(',').next()?.parse().ok());
         let number = number.ok_or_else(|| Error::entry(path, "its inode number is unknown"))?;
         let inode = self.volume.inode(number).map_err(unreadable(path))?;
         let content: Box<dyn Read> = match inode.extent_root {
             Some(root) => Box::new(self.volume.content(&root).map_err(unreadable(path))?),
             None => Box::new(file),
         };
-        Ok(OpenFile { number, linked: inode.links > 1, has_xattrs: inode.has_xattrs, content })
+        Ok(OpenFile {
+            number,
+            linked: inode.links > 1,
+            has_xattrs: inode.has_xattrs,
+            content,
+        })
     }
 
     fn walk(&self, writer: &mut Writer) -> Result<(), Error> {
@@ -168,7 +198,11 @@ impl Reader {
                     printable(&directory)
                 )));
             }
-            for entry in self.fs.read_dir(absolute(&directory).as_slice()).map_err(unreadable(&directory))? {
+            for entry in self
+                .fs
+                .read_dir(absolute(&directory).as_slice())
+                .map_err(unreadable(&directory))?
+            {
                 let entry = entry.map_err(unreadable(&directory))?;
                 if entry.file_name() == "." || entry.file_name() == ".." {
                     continue;
@@ -199,7 +233,10 @@ impl Reader {
     ) -> Result<Option<u64>, Error> {
         let absolute = absolute(path);
         // A lookup, unlike the directory entry, is certain to find the same inode as later lookups.
-        let metadata = self.fs.symlink_metadata(absolute.as_slice()).map_err(unreadable(path))?;
+        let metadata = self
+            .fs
+            .symlink_metadata(absolute.as_slice())
+            .map_err(unreadable(path))?;
         let attributes = Attributes {
             mode: metadata.mode().into(),
             uid: metadata.uid(),
@@ -226,7 +263,11 @@ impl Reader {
                 return Err(unreadable(path)("the symbolic link is too long"));
             }
             FileType::Symlink => Node::Symlink(
-                self.fs.read_link(absolute.as_slice()).map_err(unreadable(path))?.as_ref().to_vec(),
+                self.fs
+                    .read_link(absolute.as_slice())
+                    .map_err(unreadable(path))?
+                    .as_ref()
+                    .to_vec(),
             ),
             FileType::Directory => Node::Directory,
             FileType::Fifo => Node::Fifo,

@@ -35,7 +35,9 @@ impl Format {
             return Err(unknown());
         }
         let head = read_at(path, 0, HEAD_BYTES)?;
-        find(SIGNATURES, &head).or_else(|| volume_type(&head).map(|_| Self::Disk("raw"))).ok_or_else(unknown)
+        find(SIGNATURES, &head)
+            .or_else(|| volume_type(&head).map(|_| Self::Disk("raw")))
+            .ok_or_else(unknown)
     }
 
     pub(crate) fn name(self) -> String {
@@ -76,13 +78,20 @@ fn find<T: Copy>(signatures: &[(usize, &[u8], T)], head: &[u8]) -> Option<T> {
 pub(crate) fn read_at(path: &Path, offset: u64, length: usize) -> Result<Vec<u8>, Error> {
     let mut data = Vec::new();
     let mut file = File::open(path).map_err(Error::io("open", path))?;
-    file.seek(SeekFrom::Start(offset)).map_err(Error::io("read", path))?;
-    file.take(length as u64).read_to_end(&mut data).map_err(Error::io("read", path))?;
+    file.seek(SeekFrom::Start(offset))
+        .map_err(Error::io("read", path))?;
+    file.take(length as u64)
+        .read_to_end(&mut data)
+        .map_err(Error::io("read", path))?;
     data.resize(length, 0);
     Ok(data)
 }
 
 /// Decodes a little-endian integer of at most 8 bytes.
 pub(crate) fn le(data: &[u8], offset: usize, length: usize) -> u64 {
-    data.iter().skip(offset).take(length).rev().fold(0, |value, byte| value << 8 | u64::from(*byte))
+    data.iter()
+        .skip(offset)
+        .take(length)
+        .rev()
+        .fold(0, |value, byte| value << 8 | u64::from(*byte))
 }

@@ -48,12 +48,24 @@ struct Extent {
 impl Volume {
     /// Checks the fields by which `ext4-view` allocates memory.
     pub(crate) fn open(disk: Rc<File>, partition: &Partition) -> Result<Self, Error> {
-        let Partition { name, start, length, .. } = partition;
-        let mut volume = Self { disk, start: *start, length: *length, superblock: Rc::new([]) };
+        let Partition {
+            name,
+            start,
+            length,
+            ..
+        } = partition;
+        let mut volume = Self {
+            disk,
+            start: *start,
+            length: *length,
+            superblock: Rc::new([]),
+        };
         volume.superblock = volume.bytes(1024, 1024).map_err(Error::corrupt)?.into();
         let field = |offset| le(&volume.superblock, offset, 4);
         if field(0x18) > 6 || field(0x20) < 256 || field(0x28) == 0 {
-            return Err(Error::corrupt(format!("the superblock of {name} is invalid")));
+            return Err(Error::corrupt(format!(
+                "the superblock of {name} is invalid"
+            )));
         }
         let size = (field(0x150) << 32 | field(0x4)).saturating_mul(volume.block_size());
         if size > *length {
@@ -75,7 +87,9 @@ impl Volume {
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         if offset.saturating_add(buffer.len() as u64) > self.length {
-            return Err(io::Error::other(format!("offset {offset} is beyond the end of the partition")));
+            return Err(io::Error::other(format!(
+                "offset {offset} is beyond the end of the partition"
+            )));
         }
         self.disk.read_exact_at(buffer, self.start + offset)
     }
@@ -87,14 +101,25 @@ impl Volume {
 
     pub(crate) fn inode(&self, number: u32) -> io::Result<Inode> {
         let field = |offset, length| le(&self.superblock, offset, length);
-        let (block_size, per_group, inode_size) = (self.block_size(), field(0x28, 4), field(0x58, 2));
-        let descriptor_size = if field(0x60, 4) & INCOMPAT_64BIT == 0 { 32 } else { field(0xfe, 2) };
+        let (block_size, per_group, inode_size) =
+            (self.block_size(), field(0x28, 4), field(0x58, 2));
+        let descriptor_size = if field(0x60, 4) & INCOMPAT_64BIT == 0 {
+            32
+        } else {
+            field(0xfe, 2)
+        };
         let index = u64::from(number.saturating_sub(1));
         // The group descriptors start in the block after the superblock.
-        let descriptor =
-            self.bytes(block_size.max(2048) + index / per_group * descriptor_size, descriptor_size)?;
-        let table = (le(&descriptor, 0x28, 4) << 32 | le(&descriptor, 0x8, 4)).saturating_mul(block_size);
-        let data = self.bytes(table.saturating_add(index % per_group * inode_size), inode_size)?;
+        let descriptor = self.bytes(
+            block_size.max(2048) + index / per_group * descriptor_size,
+            descriptor_size,
+        )?;
+        let table =
+            (le(&descriptor, 0x28, 4) << 32 | le(&descriptor, 0x8, 4)).saturating_mul(block_size);
+        let data = self.bytes(
+            table.saturating_add(index % per_group * inode_size),
+            inode_size,
+        )?;
         let xattrs = 128 + usize::try_from(le(&data, 0x80, 2)).map_err(io::Error::other)?;
         Ok(Inode {
             links: le(&data, 0x1a, 2),
@@ -110,12 +135,27 @@ impl Volume {
     /// Returns the content of a file, followed by zeros without end.
     pub(crate) fn content(&self, extent_root: &[u8]) -> io::Result<Content> {
         let mut extents = Vec::new();
-        self.collect(extent_root, le(extent_root, 6, 2).min(5), &mut extents, &mut 0)?;
+        self.collect(
+            extent_root,
+            le(extent_root, 6, 2).min(5),
+            &mut extents,
+            &mut 0,
+        )?;
         extents.reverse();
-        Ok(Content { volume: self.clone(), extents, position: 0 })
+        Ok(Content {
+            volume: self.clone(),
+            extents,
+            position: 0,
+        })
     }
 
-    fn collect(&self, node: &[u8], depth: u64, extents: &mut Vec<Extent>, nodes: &mut u32) -> io::Result<()> {
+    fn collect(
+        &self,
+        node: &[u8],
+        depth: u64,
+        extents: &mut Vec<Extent>,
+        nodes: &mut u32,
+    ) -> io::Result<()> {
         *nodes += 1;
         if le(node, 0, 2) != EXTENT_MAGIC || le(node, 6, 2) != depth || *nodes > EXTENT_NODES_MAX {
             return Err(io::Error::other("the extent tree is invalid"));
@@ -127,11 +167,18 @@ impl Volume {
                 self.collect(&child, depth - 1, extents, nodes)?;
             } else if le(entry, 4, 2) <= WRITTEN_BLOCKS_MAX {
                 let logical = le(entry, 0, 4) * block_size;
-                if extents.last().is_some_and(|last| last.logical + last.length > logical) {
+                if extents
+                    .last()
+                    .is_some_and(|last| last.logical + last.length > logical)
+                {
                     return Err(io::Error::other("the extents overlap"));
                 }
                 let physical = (le(entry, 6, 2) << 32 | le(entry, 8, 4)) * block_size;
-                extents.push(Extent { logical, physical, length: le(entry, 4, 2) * block_size });
+                extents.push(Extent {
+                    logical,
+                    physical,
+                    length: le(entry, 4, 2) * block_size,
+                });
             }
         }
         Ok(())
@@ -157,16 +204,26 @@ pub(crate) struct Content {
 
 impl Read for Content {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.extents.pop_if(|extent| extent.logical + extent.length <= self.position).is_some() {}
+        while self
+            .extents
+            .pop_if(|extent| extent.logical + extent.length <= self.position)
+            .is_some()
+        {}
         let (end, physical) = match self.extents.last() {
             Some(extent) if extent.logical > self.position => (extent.logical, None),
             Some(extent) => (
                 extent.logical + extent.length,
-                Some(extent.physical.saturating_add(self.position - extent.logical)),
+                Some(
+                    extent
+                        .physical
+                        .saturating_add(self.position - extent.logical),
+                ),
             ),
             None => (u64::MAX, None),
         };
-        let length = usize::try_from(end - self.position).unwrap_or(usize::MAX).min(buffer.len());
+        let length = usize::try_from(end - self.position)
+            .unwrap_or(usize::MAX)
+            .min(buffer.len());
         match physical {
             Some(offset) => self.volume.read_at(offset, &mut buffer[..length])?,
             None => buffer[..length].fill(0),

@@ -49,9 +49,15 @@ pub fn prepare(
 ) -> Result<Prepared, Error> {
     // qemu-img would take a relative path such as `nbd:host` for a protocol.
     let source = source.canonicalize().map_err(Error::io("open", source))?;
-    let work_dir = work_dir.canonicalize().map_err(Error::io("open", work_dir))?;
+    let work_dir = work_dir
+        .canonicalize()
+        .map_err(Error::io("open", work_dir))?;
     let format = Format::detect(&source)?;
-    let suffix = if target == Target::Container { ".tar" } else { ".qcow2" };
+    let suffix = if target == Target::Container {
+        ".tar"
+    } else {
+        ".qcow2"
+    };
     let output = temporary(&work_dir, suffix)?;
 
     let (findings, virtual_size) = match (format, target) {
@@ -59,21 +65,46 @@ pub fn prepare(
         (Format::Tar(decompressor), Target::Container) => {
             progress("reading the archive");
             let writer = Writer::create(output.path(), bytes_max)?;
-            (archive::convert(&source, decompressor, writer, bytes_max, &work_dir)?, None)
+            (
+                archive::convert(&source, decompressor, writer, bytes_max, &work_dir)?,
+                None,
+            )
         }
         (Format::Disk(driver), _) => {
             progress("checking the disk");
             let disk = Disk::open(&source, driver, bytes_max, &work_dir)?;
-            (convert_disk(&disk, target, output.path(), progress)?, Some(disk.virtual_size))
+            (
+                convert_disk(&disk, target, output.path(), progress)?,
+                Some(disk.virtual_size),
+            )
         }
     };
 
-    let bytes = output.as_file().metadata().map_err(Error::io("read", output.path()))?.len();
+    let bytes = output
+        .as_file()
+        .metadata()
+        .map_err(Error::io("read", output.path()))?
+        .len();
     let Findings { os, mut checks } = findings;
-    let virtual_size = virtual_size.map(|size| format!(", from a disk of {size} bytes")).unwrap_or_default();
-    checks.push(Check::pass("size", format!("{bytes} bytes{virtual_size}; the limit is {bytes_max}")));
-    let (_, file) = output.keep().map_err(|error| Error::io("write to", &work_dir)(error.error))?;
-    Ok(Prepared { report: Report { format: format.name(), os, bytes, checks }, file })
+    let virtual_size = virtual_size
+        .map(|size| format!(", from a disk of {size} bytes"))
+        .unwrap_or_default();
+    checks.push(Check::pass(
+        "size",
+        format!("{bytes} bytes{virtual_size}; the limit is {bytes_max}"),
+    ));
+    let (_, file) = output
+        .keep()
+        .map_err(|error| Error::io("write to", &work_dir)(error.error))?;
+    Ok(Prepared {
+        report: Report {
+            format: format.name(),
+            os,
+            bytes,
+            checks,
+        },
+        file,
+    })
 }
 
 fn convert_disk(
@@ -93,14 +124,22 @@ fn convert_disk(
     progress("reading the root file system");
     let partitions = partition::list(raw, disk.work_dir)?;
     if target == Target::Container {
-        return ext4::read(raw, partitions, Some(Writer::create(output, disk.bytes_max)?));
+        return ext4::read(
+            raw,
+            partitions,
+            Some(Writer::create(output, disk.bytes_max)?),
+        );
     }
     let firmware = partition::firmware(&partitions);
     let mut findings = match ext4::read(raw, partitions, None) {
         // The guest's own kernel reads the disk, so it may have any file system.
         Err(Error::FileSystem(reason)) => {
-            let detail = format!("{reason}; the operating system and its architecture were not checked");
-            Findings { os: None, checks: vec![Check::warning("os", detail)] }
+            let detail =
+                format!("{reason}; the operating system and its architecture were not checked");
+            Findings {
+                os: None,
+                checks: vec![Check::warning("os", detail)],
+            }
         }
         result => result?,
     };
@@ -112,6 +151,9 @@ fn convert_disk(
 }
 
 fn temporary(work_dir: &Path, suffix: &str) -> Result<NamedTempFile, Error> {
-    let file = tempfile::Builder::new().prefix("image-").suffix(suffix).tempfile_in(work_dir);
+    let file = tempfile::Builder::new()
+        .prefix("image-")
+        .suffix(suffix)
+        .tempfile_in(work_dir);
     file.map_err(Error::io("write to", work_dir))
 }

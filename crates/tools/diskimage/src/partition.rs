@@ -24,7 +24,15 @@ pub(crate) struct Partition {
 pub(crate) fn list(raw: &Path, work_dir: &Path) -> Result<Vec<Partition>, Error> {
     let size = raw.metadata().map_err(Error::io("read", raw))?.len();
     let mut command = process::command("partx", 0, 1 << 16);
-    command.args(["--noheadings", "--raw", "--output", "NR,START,SECTORS,TYPE", "-"]).arg(raw);
+    command
+        .args([
+            "--noheadings",
+            "--raw",
+            "--output",
+            "NR,START,SECTORS,TYPE",
+            "-",
+        ])
+        .arg(raw);
     let (exit, stdout) = process::output("partx", &mut command, work_dir)?;
     // This is how partx reports a disk without a partition table.
     if !exit.message.contains("failed to read partition table") {
@@ -33,7 +41,9 @@ pub(crate) fn list(raw: &Path, work_dir: &Path) -> Result<Vec<Partition>, Error>
     let partition = |name: String, start: u64, length: u64, efi_system| {
         let end = start.saturating_add(length);
         if end > size {
-            return Err(Error::corrupt(format!("{name} ends at byte {end}, but the disk has {size}")));
+            return Err(Error::corrupt(format!(
+                "{name} ends at byte {end}, but the disk has {size}"
+            )));
         }
         Ok(Partition {
             name,
@@ -43,7 +53,12 @@ pub(crate) fn list(raw: &Path, work_dir: &Path) -> Result<Vec<Partition>, Error>
             efi_system,
         })
     };
-    let bytes = |sectors: &str| sectors.parse::<u64>().map(|n| n.saturating_mul(512)).map_err(Error::corrupt);
+    let bytes = |sectors: &str| {
+        sectors
+            .parse::<u64>()
+            .map(|n| n.saturating_mul(512))
+            .map_err(Error::corrupt)
+    };
     let mut partitions = Vec::new();
     for line in io::read_to_string(stdout).map_err(Error::corrupt)?.lines() {
         if let [number, start, sectors, kind] = line.split(' ').collect::<Vec<_>>()[..] {
@@ -59,7 +74,9 @@ pub(crate) fn list(raw: &Path, work_dir: &Path) -> Result<Vec<Partition>, Error>
     if partitions.is_empty() {
         // partx ignores a GPT whose last usable sector is beyond the end of the disk.
         if read_at(raw, 512, 8)? == b"EFI PART" {
-            return Err(Error::corrupt(format!("the GPT is empty or invalid for a disk of {size} bytes")));
+            return Err(Error::corrupt(format!(
+                "the GPT is empty or invalid for a disk of {size} bytes"
+            )));
         }
         partitions.push(partition("the disk".to_owned(), 0, size, false)?);
     }
@@ -69,7 +86,10 @@ pub(crate) fn list(raw: &Path, work_dir: &Path) -> Result<Vec<Partition>, Error>
 /// Incus boots virtual machines with UEFI by default.
 pub(crate) fn firmware(partitions: &[Partition]) -> Check {
     match partitions.iter().find(|partition| partition.efi_system) {
-        Some(partition) => Check::pass("firmware", format!("{} is an EFI system partition", partition.name)),
+        Some(partition) => Check::pass(
+            "firmware",
+            format!("{} is an EFI system partition", partition.name),
+        ),
         None => Check::warning(
             "firmware",
             "no EFI system partition; a BIOS boot loader needs security.csm=true and security.secureboot=false",

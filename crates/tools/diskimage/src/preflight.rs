@@ -49,9 +49,10 @@ pub(crate) fn run(tree: &Tree, target: Target, read: ReadFile) -> Result<Finding
     let os = image.os()?;
     let mut checks = vec![match &os {
         Some(os) => Check::pass("os", os),
-        None => {
-            Check::warning("os", "/etc/os-release is missing or has no name; the operating system is unknown")
-        }
+        None => Check::warning(
+            "os",
+            "/etc/os-release is missing or has no name; the operating system is unknown",
+        ),
     }];
     checks.extend(image.init(target)?);
     checks.push(match image.executable("/usr/bin/cloud-init") {
@@ -63,7 +64,10 @@ pub(crate) fn run(tree: &Tree, target: Target, read: ReadFile) -> Result<Finding
     });
     if target == Target::Container {
         checks.extend([image.fstab()?, image.network()?]);
-        let devices = tree.iter().filter(|(_, node)| **node == Node::Device).count();
+        let devices = tree
+            .iter()
+            .filter(|(_, node)| **node == Node::Device)
+            .count();
         if devices > 0 {
             checks.push(Check::warning(
                 "devices",
@@ -72,7 +76,10 @@ pub(crate) fn run(tree: &Tree, target: Target, read: ReadFile) -> Result<Finding
         }
         if tree.xattrs > 0 {
             let remedy = "restore file capabilities and ACLs with setcap and setfacl";
-            let detail = format!("files whose extended attributes were dropped: {}; {remedy}", tree.xattrs);
+            let detail = format!(
+                "files whose extended attributes were dropped: {}; {remedy}",
+                tree.xattrs
+            );
             checks.push(Check::warning("xattrs", detail));
         }
     }
@@ -85,23 +92,42 @@ impl Image<'_> {
         let Some((path, Node::File { offset, size, .. })) = self.tree.resolve(path) else {
             return Ok(Vec::new());
         };
-        (self.read)(&path, *offset, usize::try_from(*size).unwrap_or(usize::MAX).min(FILE_BYTES_MAX))
+        (self.read)(
+            &path,
+            *offset,
+            usize::try_from(*size)
+                .unwrap_or(usize::MAX)
+                .min(FILE_BYTES_MAX),
+        )
     }
 
     /// Returns the lines of a configuration file, without comments.
     fn lines(&self, path: &[u8]) -> Result<Vec<String>, Error> {
         let bytes = self.bytes(path)?;
-        let lines = bytes.split(|byte| *byte == b'\n').map(|line| printable(line.trim_ascii()));
+        let lines = bytes
+            .split(|byte| *byte == b'\n')
+            .map(|line| printable(line.trim_ascii()));
         Ok(lines.filter(|line| !line.starts_with(['#', ';'])).collect())
     }
 
     fn executable(&self, path: &str) -> Option<String> {
         let (path, node) = self.tree.resolve(path.as_bytes())?;
-        matches!(node, Node::File { executable: true, .. }).then(|| format!("/{}", printable(&path)))
+        matches!(
+            node,
+            Node::File {
+                executable: true,
+                ..
+            }
+        )
+        .then(|| format!("/{}", printable(&path)))
     }
 
     fn os(&self) -> Result<Option<String>, Error> {
-        let lines = [self.lines(b"/etc/os-release")?, self.lines(b"/usr/lib/os-release")?].concat();
+        let lines = [
+            self.lines(b"/etc/os-release")?,
+            self.lines(b"/usr/lib/os-release")?,
+        ]
+        .concat();
         let value = |key: &str| lines.iter().find_map(|line| line.strip_prefix(key));
         Ok(value("PRETTY_NAME=")
             .or_else(|| value("NAME="))
@@ -114,17 +140,25 @@ impl Image<'_> {
             return Ok(vec![match target {
                 Target::Container => Check::failure(
                     "init",
-                    format!("{detail}; install an init system, and archive the root directory itself"),
+                    format!(
+                        "{detail}; install an init system, and archive the root directory itself"
+                    ),
                 ),
-                Target::VirtualMachine => {
-                    Check::warning("init", format!("{detail}, unless /usr is another file system"))
-                }
+                Target::VirtualMachine => Check::warning(
+                    "init",
+                    format!("{detail}, unless /usr is another file system"),
+                ),
             }]);
         };
         let mut program = self.bytes(b"/sbin/init")?;
         if let Some(script) = program.strip_prefix(b"#!") {
-            program = self
-                .bytes(script.trim_ascii_start().split(u8::is_ascii_whitespace).next().unwrap_or_default())?;
+            program = self.bytes(
+                script
+                    .trim_ascii_start()
+                    .split(u8::is_ascii_whitespace)
+                    .next()
+                    .unwrap_or_default(),
+            )?;
         }
         let architecture = if program.starts_with(b"\x7fELF") && program.len() >= 20 {
             // `EI_DATA` is 2 for big-endian.
@@ -132,7 +166,10 @@ impl Image<'_> {
                 program.swap(18, 19);
             }
             let machine = le(&program, 18, 2);
-            let name = MACHINES.iter().find(|known| known.0 == machine).map(|known| known.1.to_owned());
+            let name = MACHINES
+                .iter()
+                .find(|known| known.0 == machine)
+                .map(|known| known.1.to_owned());
             match name.unwrap_or_else(|| format!("ELF machine {machine}")) {
                 name if name == ARCH => Check::pass("architecture", name),
                 name => Check::failure(
@@ -167,7 +204,10 @@ impl Image<'_> {
             let remedy = "remove them from /etc/fstab, and copy any data that is not on the root file system";
             Check::warning(
                 "fstab",
-                format!("a container cannot use block devices ({}); {remedy}", summary(&mounts)),
+                format!(
+                    "a container cannot use block devices ({}); {remedy}",
+                    summary(&mounts)
+                ),
             )
         })
     }
@@ -175,27 +215,40 @@ impl Image<'_> {
     fn network(&self) -> Result<Check, Error> {
         let mut problems = BTreeSet::new();
         let paths = self.tree.iter().map(|(path, _)| path).filter(|path| {
-            NETWORK_FILES.iter().any(|prefix| path.starts_with(prefix.as_bytes()))
+            NETWORK_FILES
+                .iter()
+                .any(|prefix| path.starts_with(prefix.as_bytes()))
                 && !path.ends_with(b"/ifcfg-lo")
         });
         for path in paths.take(NETWORK_FILES_MAX) {
             for line in self.lines(path)? {
-                let words: Vec<_> =
-                    line.split(|c| " =:\"',[]{}".contains(c)).filter(|word| !word.is_empty()).collect();
+                let words: Vec<_> = line
+                    .split(|c| " =:\"',[]{}".contains(c))
+                    .filter(|word| !word.is_empty())
+                    .collect();
                 if is_static_address(&words) {
                     problems.insert(format!("a static address in /{}", printable(path)));
                 }
-                if let Some(name) =
-                    interface(&words).filter(|name| !matches!(*name, "eth0" | "lo") && !name.contains('*'))
+                if let Some(name) = interface(&words)
+                    .filter(|name| !matches!(*name, "eth0" | "lo") && !name.contains('*'))
                 {
                     problems.insert(format!("interface {name} in /{}", printable(path)));
                 }
             }
         }
         Ok(if problems.is_empty() {
-            Check::pass("network", "no static addresses, and no interfaces other than eth0")
+            Check::pass(
+                "network",
+                "no static addresses, and no interfaces other than eth0",
+            )
         } else {
-            Check::warning("network", format!("found {}; configure DHCP on eth0 instead", summary(&problems)))
+            Check::warning(
+                "network",
+                format!(
+                    "found {}; configure DHCP on eth0 instead",
+                    summary(&problems)
+                ),
+            )
         })
     }
 }
@@ -206,18 +259,28 @@ fn is_static_address(words: &[&str]) -> bool {
         | ["method", "manual"]
         | ["Address" | "IPADDR" | "IPADDR0" | "IPV6ADDR", _, ..] => true,
         // In Netplan, the prefix length distinguishes an address from a name server.
-        ["addresses" | "-", values @ ..] if !values.contains(&"to") => values
-            .iter()
-            .any(|value| value.split_once('/').is_some_and(|(_, length)| length.parse::<u8>().is_ok())),
+        ["addresses" | "-", values @ ..] if !values.contains(&"to") => values.iter().any(|value| {
+            value
+                .split_once('/')
+                .is_some_and(|(_, length)| length.parse::<u8>().is_ok())
+        }),
         _ => false,
     }
 }
 
 fn interface<'a>(words: &[&'a str]) -> Option<&'a str> {
     match *words {
-        ["iface" | "Name" | "DEVICE" | "interface-name" | "set-name", name, ..] => Some(name),
+        [
+            "iface" | "Name" | "DEVICE" | "interface-name" | "set-name",
+            name,
+            ..,
+        ] => Some(name),
         // A Netplan key; see systemd.net-naming-scheme(7).
-        [name, ..] if ["eth", "en", "em", "bond"].iter().any(|prefix| name.starts_with(prefix)) => {
+        [name, ..]
+            if ["eth", "en", "em", "bond"]
+                .iter()
+                .any(|prefix| name.starts_with(prefix)) =>
+        {
             name.contains(|c: char| c.is_ascii_digit()).then_some(name)
         }
         _ => None,
@@ -226,5 +289,13 @@ fn interface<'a>(words: &[&'a str]) -> Option<&'a str> {
 
 fn summary(items: &BTreeSet<String>) -> String {
     let shown: Vec<_> = items.iter().map(String::as_str).take(8).collect();
-    format!("{}{}", shown.join(", "), if items.len() > shown.len() { ", and more" } else { "" })
+    format!(
+        "{}{}",
+        shown.join(", "),
+        if items.len() > shown.len() {
+            ", and more"
+        } else {
+            ""
+        }
+    )
 }

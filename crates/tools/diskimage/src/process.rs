@@ -13,9 +13,20 @@ const MEMORY_BYTES_MAX: u64 = 4 << 30;
 pub(crate) fn command(program: &str, work_bytes: u64, file_bytes_max: u64) -> Command {
     let cpu_seconds = 30 + (work_bytes >> 21).min(1 << 20);
     let mut command = Command::new("prlimit");
-    command.args([format!("--data={MEMORY_BYTES_MAX}"), format!("--cpu={cpu_seconds}")]);
-    command.args([&format!("--fsize={file_bytes_max}"), "--core=0", "--", program]);
-    command.env("LC_ALL", "C").stdin(Stdio::null()).stdout(Stdio::null());
+    command.args([
+        format!("--data={MEMORY_BYTES_MAX}"),
+        format!("--cpu={cpu_seconds}"),
+    ]);
+    command.args([
+        &format!("--fsize={file_bytes_max}"),
+        "--core=0",
+        "--",
+        program,
+    ]);
+    command
+        .env("LC_ALL", "C")
+        .stdin(Stdio::null())
+        .stdout(Stdio::null());
     command
 }
 
@@ -35,7 +46,11 @@ pub(crate) struct Exit {
 
 impl Exit {
     pub(crate) fn check(self) -> Result<(), Error> {
-        if self.status.success() { Ok(()) } else { Err(Error::Corrupt(self.message)) }
+        if self.status.success() {
+            Ok(())
+        } else {
+            Err(Error::Corrupt(self.message))
+        }
     }
 }
 
@@ -46,15 +61,23 @@ impl Process {
         work_dir: &Path,
     ) -> Result<Self, Error> {
         let stderr = redirect(work_dir, |file| command.stderr(file))?;
-        let child = command
-            .spawn()
-            .map_err(|error| Error::Program { program: "prlimit", reason: error.to_string() })?;
-        Ok(Self { program, child, stderr })
+        let child = command.spawn().map_err(|error| Error::Program {
+            program: "prlimit",
+            reason: error.to_string(),
+        })?;
+        Ok(Self {
+            program,
+            child,
+            stderr,
+        })
     }
 
     pub(crate) fn wait(mut self) -> Result<Exit, Error> {
         let program = self.program;
-        let failed = |error: std::io::Error| Error::Program { program, reason: error.to_string() };
+        let failed = |error: std::io::Error| Error::Program {
+            program,
+            reason: error.to_string(),
+        };
         let status = self.child.wait().map_err(failed)?;
         let mut stderr = Vec::new();
         self.stderr
@@ -66,7 +89,10 @@ impl Process {
         if matches!(status.code(), Some(126 | 127)) {
             return Err(Error::Program { program, reason });
         }
-        Ok(Exit { status, message: format!("{program} failed ({status}): {reason}") })
+        Ok(Exit {
+            status,
+            message: format!("{program} failed ({status}): {reason}"),
+        })
     }
 }
 

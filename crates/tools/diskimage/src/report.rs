@@ -27,7 +27,9 @@ pub struct Report {
 impl Report {
     /// Whether no check failed. Warnings do not prevent an import.
     pub fn passed(&self) -> bool {
-        self.checks.iter().all(|check| check.level != Level::Failure)
+        self.checks
+            .iter()
+            .all(|check| check.level != Level::Failure)
     }
 }
 
@@ -44,15 +46,27 @@ pub struct Check {
 
 impl Check {
     pub(crate) fn pass(name: &'static str, detail: impl Into<String>) -> Self {
-        Self { name, level: Level::Pass, detail: detail.into() }
+        Self {
+            name,
+            level: Level::Pass,
+            detail: detail.into(),
+        }
     }
 
     pub(crate) fn warning(name: &'static str, detail: impl Into<String>) -> Self {
-        Self { name, level: Level::Warning, detail: detail.into() }
+        Self {
+            name,
+            level: Level::Warning,
+            detail: detail.into(),
+        }
     }
 
     pub(crate) fn failure(name: &'static str, detail: impl Into<String>) -> Self {
-        Self { name, level: Level::Failure, detail: detail.into() }
+        Self {
+            name,
+            level: Level::Failure,
+            detail: detail.into(),
+        }
     }
 }
 

@@ -39,29 +39,47 @@ pub(crate) fn normalize(path: &[u8]) -> Result<Vec<u8>, Error> {
     if parts.contains(&&b".."[..]) {
         return Err(Error::entry(path, "the path contains `..`"));
     }
-    if path.len() > PATH_BYTES_MAX || parts.iter().any(|part| part.len() > 255 || part.contains(&0)) {
-        return Err(Error::entry(path, "the path is too long or contains a null byte"));
+    if path.len() > PATH_BYTES_MAX
+        || parts
+            .iter()
+            .any(|part| part.len() > 255 || part.contains(&0))
+    {
+        return Err(Error::entry(
+            path,
+            "the path is too long or contains a null byte",
+        ));
     }
     Ok(parts.join(&b'/'))
 }
 
 fn components(path: &[u8]) -> impl DoubleEndedIterator<Item = &[u8]> {
-    path.split(|byte| *byte == b'/').filter(|part| !matches!(*part, b"" | b"."))
+    path.split(|byte| *byte == b'/')
+        .filter(|part| !matches!(*part, b"" | b"."))
 }
 
 impl Tree {
     pub(crate) fn get(&self, path: &[u8]) -> Option<&Node> {
-        if path.is_empty() { Some(&Node::Directory) } else { self.nodes.get(path) }
+        if path.is_empty() {
+            Some(&Node::Directory)
+        } else {
+            self.nodes.get(path)
+        }
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&[u8], &Node)> {
-        self.nodes.iter().map(|(path, node)| (path.as_slice(), node))
+        self.nodes
+            .iter()
+            .map(|(path, node)| (path.as_slice(), node))
     }
 
     /// Returns the ancestors that must be inserted before `path`, outermost first.
     pub(crate) fn missing_parents<'a>(&self, path: &'a [u8]) -> Result<Vec<&'a [u8]>, Error> {
         let mut missing = Vec::new();
-        for parent in (0..path.len()).rev().filter(|end| path[*end] == b'/').map(|end| &path[..end]) {
+        for parent in (0..path.len())
+            .rev()
+            .filter(|end| path[*end] == b'/')
+            .map(|end| &path[..end])
+        {
             let kind = match self.get(parent) {
                 None => {
                     missing.push(parent);
@@ -71,7 +89,10 @@ impl Tree {
                 Some(Node::Symlink(_)) => "a symbolic link",
                 Some(_) => "not a directory",
             };
-            return Err(Error::entry(path, format!("its parent \"{}\" is {kind}", printable(parent))));
+            return Err(Error::entry(
+                path,
+                format!("its parent \"{}\" is {kind}", printable(parent)),
+            ));
         }
         missing.reverse();
         Ok(missing)
@@ -81,17 +102,28 @@ impl Tree {
         match (self.get(path), &node) {
             (None, _) | (Some(Node::File { .. }), Node::File { .. }) => {}
             (Some(old), new) if old == new => return Ok(()),
-            _ => return Err(Error::entry(path, "it conflicts with an earlier member of the same name")),
+            _ => {
+                return Err(Error::entry(
+                    path,
+                    "it conflicts with an earlier member of the same name",
+                ));
+            }
         }
         if let Node::Symlink(target) = &node {
             if target.is_empty() || target.len() > PATH_BYTES_MAX || target.contains(&0) {
-                return Err(Error::entry(path, "the target of the symbolic link is invalid"));
+                return Err(Error::entry(
+                    path,
+                    "the target of the symbolic link is invalid",
+                ));
             }
             self.memory_bytes += target.len();
         }
         self.memory_bytes += path.len() + 128;
         if self.memory_bytes > MEMORY_BYTES_MAX {
-            return Err(Error::entry(path, format!("{} files are too many; remove some", self.nodes.len())));
+            return Err(Error::entry(
+                path,
+                format!("{} files are too many; remove some", self.nodes.len()),
+            ));
         }
         self.nodes.insert(path.to_vec(), node);
         Ok(())
@@ -113,7 +145,11 @@ impl Tree {
                 if symlinks > SYMLINKS_MAX {
                     return None;
                 }
-                resolved.truncate(if target.starts_with(b"/") { 0 } else { resolved.len() - 1 });
+                resolved.truncate(if target.starts_with(b"/") {
+                    0
+                } else {
+                    resolved.len() - 1
+                });
                 pending.extend(components(target).rev());
             }
         }

@@ -23,7 +23,12 @@ pub(crate) struct Attributes {
 }
 
 /// For directories that the source only implies.
-const IMPLIED: Attributes = Attributes { mode: 0o755, uid: 0, gid: 0, mtime: 0 };
+const IMPLIED: Attributes = Attributes {
+    mode: 0o755,
+    uid: 0,
+    gid: 0,
+    mtime: 0,
+};
 
 pub(crate) enum Member<'a> {
     File(u64, &'a mut dyn Read),
@@ -48,7 +53,11 @@ pub(crate) struct Writer {
 impl Writer {
     pub(crate) fn create(path: &Path, bytes_max: u64) -> Result<Self, Error> {
         let file = BufWriter::new(File::create(path).map_err(Error::io("write", path))?);
-        Ok(Self { output: Some((path.to_owned(), file)), bytes_max, ..Self::default() })
+        Ok(Self {
+            output: Some((path.to_owned(), file)),
+            bytes_max,
+            ..Self::default()
+        })
     }
 
     /// Appends a member with a normalized path.
@@ -76,7 +85,14 @@ impl Writer {
             Member::File(size, data) => {
                 self.header(path, EntryType::Regular, attributes, size, b"")?;
                 let executable = attributes.mode & 0o111 != 0;
-                self.tree.insert(path, Node::File { offset: self.position, size, executable })?;
+                self.tree.insert(
+                    path,
+                    Node::File {
+                        offset: self.position,
+                        size,
+                        executable,
+                    },
+                )?;
                 self.data(path, size, data)
             }
             Member::HardLink(target) => match self.tree.get(target).cloned() {
@@ -90,7 +106,13 @@ impl Writer {
                 Some(_) if path == target => Ok(()),
                 Some(node @ Node::File { .. }) => {
                     self.tree.insert(path, node)?;
-                    self.header(path, EntryType::Link, attributes, 0, &[b"./", target].concat())
+                    self.header(
+                        path,
+                        EntryType::Link,
+                        attributes,
+                        0,
+                        &[b"./", target].concat(),
+                    )
                 }
                 // Some extractors follow a symbolic link that is the target of a hard link, so it is copied.
                 Some(node) => self.node(path, attributes, node),
@@ -102,7 +124,9 @@ impl Writer {
     pub(crate) fn finish(mut self) -> Result<(Tree, PathBuf), Error> {
         self.append(b"", IMPLIED, Member::Other(Node::Directory))?;
         self.write(&END_OF_ARCHIVE)?;
-        let Some((path, mut file)) = self.output else { return Ok((self.tree, PathBuf::new())) };
+        let Some((path, mut file)) = self.output else {
+            return Ok((self.tree, PathBuf::new()));
+        };
         file.flush().map_err(Error::io("write", &path))?;
         Ok((self.tree, path))
     }
@@ -112,7 +136,9 @@ impl Writer {
             Node::Directory if !path.is_empty() => {
                 self.header(path, EntryType::Directory, attributes, 0, b"")?;
             }
-            Node::Symlink(target) => self.header(path, EntryType::Symlink, attributes, 0, target)?,
+            Node::Symlink(target) => {
+                self.header(path, EntryType::Symlink, attributes, 0, target)?
+            }
             Node::Fifo => self.header(path, EntryType::Fifo, attributes, 0, b"")?,
             _ => {}
         }
@@ -127,9 +153,16 @@ impl Writer {
         size: u64,
         link: &[u8],
     ) -> Result<(), Error> {
-        let slash: &[u8] = if kind.is_dir() && !path.is_empty() { b"/" } else { b"" };
+        let slash: &[u8] = if kind.is_dir() && !path.is_empty() {
+            b"/"
+        } else {
+            b""
+        };
         let name = [b"./", path, slash].concat();
-        for (extension, value) in [(EntryType::GNULongLink, link), (EntryType::GNULongName, &name)] {
+        for (extension, value) in [
+            (EntryType::GNULongLink, link),
+            (EntryType::GNULongName, &name),
+        ] {
             if value.len() >= 100 {
                 let length = value.len() as u64 + 1;
                 self.write(block(b"././@LongLink", extension, IMPLIED, length, b"").as_bytes())?;
@@ -145,16 +178,22 @@ impl Writer {
         }
         if size > self.bytes_max - self.position {
             let what = format!("the archive with \"{}\" of {size} bytes", printable(path));
-            return Err(Error::TooLarge { what, bytes_max: self.bytes_max });
+            return Err(Error::TooLarge {
+                what,
+                bytes_max: self.bytes_max,
+            });
         }
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.resize(1 << 17, 0);
         let mut remaining = size;
         while remaining > 0 {
-            let length = usize::try_from(remaining).unwrap_or(usize::MAX).min(buffer.len());
+            let length = usize::try_from(remaining)
+                .unwrap_or(usize::MAX)
+                .min(buffer.len());
             let result = data.read_exact(&mut buffer[..length]);
-            result
-                .map_err(|error| Error::corrupt(format!("cannot read \"{}\": {error}", printable(path))))?;
+            result.map_err(|error| {
+                Error::corrupt(format!("cannot read \"{}\": {error}", printable(path)))
+            })?;
             self.write(&buffer[..length])?;
             remaining -= length as u64;
         }
@@ -165,9 +204,14 @@ impl Writer {
     fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
         self.heartbeat.fetch_add(1, Ordering::Relaxed);
         self.position += bytes.len() as u64;
-        let Some((path, file)) = &mut self.output else { return Ok(()) };
+        let Some((path, file)) = &mut self.output else {
+            return Ok(());
+        };
         if self.position > self.bytes_max {
-            return Err(Error::TooLarge { what: "the archive".to_owned(), bytes_max: self.bytes_max });
+            return Err(Error::TooLarge {
+                what: "the archive".to_owned(),
+                bytes_max: self.bytes_max,
+            });
         }
         file.write_all(bytes).map_err(Error::io("write", path))
     }

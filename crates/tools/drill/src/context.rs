@@ -72,7 +72,10 @@ impl DrillContext<'_> {
             .await
     }
 
-    pub(crate) async fn notify_workload(&mut self, request: WorkloadRequest) -> Result<(), Failure> {
+    pub(crate) async fn notify_workload(
+        &mut self,
+        request: WorkloadRequest,
+    ) -> Result<(), Failure> {
         self.call_workload::<IgnoredAny>(request).await.map(drop)
     }
 
@@ -82,17 +85,24 @@ impl DrillContext<'_> {
         unmet: impl Fn(&Status) -> Option<String>,
     ) -> Result<Status, Failure> {
         let report = |reason: &String| (self.progress)(&format!("waiting: {reason}"));
-        self.client.wait_for(timeout, |status| unmet(status).inspect(report)).await
+        self.client
+            .wait_for(timeout, |status| unmet(status).inspect(report))
+            .await
     }
 
     /// Records an error as a failure of the drill, which continues.
     pub(crate) fn tolerate<T>(&mut self, result: Result<T, Failure>) -> Option<T> {
-        result.map_err(|failure| self.report.failures.push(failure.message().to_owned())).ok()
+        result
+            .map_err(|failure| self.report.failures.push(failure.message().to_owned()))
+            .ok()
     }
 
     /// Sleeps until `deadline` or cancellation.
     pub(crate) async fn sleep_until(&self, deadline: Instant) {
-        self.options.cancel.run_until_cancelled(sleep_until(deadline)).await;
+        self.options
+            .cancel
+            .run_until_cancelled(sleep_until(deadline))
+            .await;
     }
 
     /// Has the agents inject the fault that the operation describes, and returns the time at which it takes effect.
@@ -103,7 +113,10 @@ impl DrillContext<'_> {
     ) -> Result<Instant, Failure> {
         self.fault.injected_us = now_us();
         self.client
-            .request(Method::POST, &format!("/v1/operations/{}/fault", operation.name()))
+            .request(
+                Method::POST,
+                &format!("/v1/operations/{}/fault", operation.name()),
+            )
             .send()
             .await?;
         let injected_at = Instant::now() + delay;
@@ -120,11 +133,17 @@ impl DrillContext<'_> {
         operation: &mut Operation,
         data_centers: Vec<DcId>,
     ) -> Result<Instant, Failure> {
-        let names = data_centers.iter().map(DcId::as_str).collect::<Vec<_>>().join(" and ");
+        let names = data_centers
+            .iter()
+            .map(DcId::as_str)
+            .collect::<Vec<_>>()
+            .join(" and ");
         let failed = |error| Failure::because(format!("cannot power off {names}"), &error);
         // Count first, because the supervisor kills them too.
         for dc in &data_centers {
-            self.report.killed += processes::find(&self.environment.data, Some(dc)).map_err(failed)?.len();
+            self.report.killed += processes::find(&self.environment.data, Some(dc))
+                .map_err(failed)?
+                .len();
         }
         self.event(
             operation,

@@ -31,11 +31,17 @@ struct Objectives {
 impl Objectives {
     fn of(profile: TimingProfile) -> Self {
         match profile {
-            TimingProfile::Fast => Self { dc_loss: 5_000.0, leader_loss: 6_000.0, primary_crash: 2_000.0 },
+            TimingProfile::Fast => Self {
+                dc_loss: 5_000.0,
+                leader_loss: 6_000.0,
+                primary_crash: 2_000.0,
+            },
             // On a shared machine, the promotion is slower too.
-            TimingProfile::Patient => {
-                Self { dc_loss: 20_000.0, leader_loss: 21_000.0, primary_crash: 10_000.0 }
-            }
+            TimingProfile::Patient => Self {
+                dc_loss: 20_000.0,
+                leader_loss: 21_000.0,
+                primary_crash: 10_000.0,
+            },
         }
     }
 }
@@ -47,17 +53,28 @@ pub(crate) async fn dc_loss(
     dc: &DcId,
 ) -> Result<(), Failure> {
     let objectives = Objectives::of(context.report.timing);
-    context.report.limit_ms =
-        Some(if before.leader == dc.as_str() { objectives.leader_loss } else { objectives.dc_loss });
+    context.report.limit_ms = Some(if before.leader == dc.as_str() {
+        objectives.leader_loss
+    } else {
+        objectives.dc_loss
+    });
     context.fault.dc = Some(dc.clone());
     let injected_at = if is_local(&context.environment.data) {
         context.power_off(operation, vec![dc.clone()])?
     } else {
-        context.event(operation, "injected", &format!("killing the processes on the hosts of {dc}"));
-        context.inject_through_api(operation, HostFault::POWER_OFF_DELAY).await?
+        context.event(
+            operation,
+            "injected",
+            &format!("killing the processes on the hosts of {dc}"),
+        );
+        context
+            .inject_through_api(operation, HostFault::POWER_OFF_DELAY)
+            .await?
     };
-    await_failover(context, operation, before, injected_at, |unit| before.units[unit].unit.status.home == *dc)
-        .await
+    await_failover(context, operation, before, injected_at, |unit| {
+        before.units[unit].unit.status.home == *dc
+    })
+    .await
 }
 
 pub(crate) async fn primary_crash(
@@ -68,21 +85,34 @@ pub(crate) async fn primary_crash(
 ) -> Result<(), Failure> {
     let home = &before.units[unit].unit.status.home;
     context.report.subject = format!("{} in {home}", context.report.subject);
-    context.event(operation, "injected", &format!("killing the primary of {unit} in {home}"));
+    context.event(
+        operation,
+        "injected",
+        &format!("killing the primary of {unit} in {home}"),
+    );
     if is_local(&context.environment.data) {
         let failed = |error: io::Error| {
-            Failure::because(format!("cannot kill the primary of {unit} in {home}"), &error)
+            Failure::because(
+                format!("cannot kill the primary of {unit} in {home}"),
+                &error,
+            )
         };
-        let postmaster = processes::postmaster(&context.environment.data, home, unit).map_err(failed)?;
+        let postmaster =
+            processes::postmaster(&context.environment.data, home, unit).map_err(failed)?;
         let postmaster = postmaster.ok_or_else(|| failed(io::Error::other("it is not running")))?;
         context.fault.injected_us = now_us();
         postmaster.signal(Signal::SIGKILL).map_err(failed)?;
     } else {
-        context.inject_through_api(operation, Duration::ZERO).await?;
+        context
+            .inject_through_api(operation, Duration::ZERO)
+            .await?;
     }
     context.report.killed = 1;
     context.report.limit_ms = Some(Objectives::of(context.report.timing).primary_crash);
-    await_failover(context, operation, before, Instant::now(), |name| name == unit).await
+    await_failover(context, operation, before, Instant::now(), |name| {
+        name == unit
+    })
+    .await
 }
 
 async fn await_failover(
@@ -93,26 +123,49 @@ async fn await_failover(
     is_affected: impl Fn(&UnitId) -> bool,
 ) -> Result<(), Failure> {
     context.notify_workload(WorkloadRequest::AfterFault).await?;
-    for (name, view) in before.units.iter().filter(|(name, _)| context.environment.units.contains_key(*name))
+    for (name, view) in before
+        .units
+        .iter()
+        .filter(|(name, _)| context.environment.units.contains_key(*name))
     {
         let home_before = Some(view.unit.status.home.clone());
         context.report.units.insert(
             name.clone(),
-            UnitOutage { affected: is_affected(name), home_before, ..UnitOutage::default() },
+            UnitOutage {
+                affected: is_affected(name),
+                home_before,
+                ..UnitOutage::default()
+            },
         );
     }
     // Units appear to serve until the control plane detects the fault, so wait for a new epoch too.
     let unmet = |now: &Status| {
-        let epoch = |status: &Status, name| status.units.get(name).map(|view| view.unit.status.epoch);
-        let stale =
-            before.units.keys().find(|name| is_affected(name) && epoch(now, *name) <= epoch(before, *name));
-        stale.map(|name| format!("{name} has not failed over yet")).or_else(|| Goal::Serving.unmet(now))
+        let epoch =
+            |status: &Status, name| status.units.get(name).map(|view| view.unit.status.epoch);
+        let stale = before
+            .units
+            .keys()
+            .find(|name| is_affected(name) && epoch(now, *name) <= epoch(before, *name));
+        stale
+            .map(|name| format!("{name} has not failed over yet"))
+            .or_else(|| Goal::Serving.unmet(now))
     };
-    let serving = context.options.cancel.run_until_cancelled(context.wait_for(WAIT_TIMEOUT, unmet)).await;
-    if serving.and_then(|result| context.tolerate(result)).is_some() {
+    let serving = context
+        .options
+        .cancel
+        .run_until_cancelled(context.wait_for(WAIT_TIMEOUT, unmet))
+        .await;
+    if serving
+        .and_then(|result| context.tolerate(result))
+        .is_some()
+    {
         let seconds = injected_at.elapsed().as_secs_f64();
         context.report.serving_after_s = Some(seconds);
-        context.event(operation, "served", &format!("all units served after {seconds:.1} s"));
+        context.event(
+            operation,
+            "served",
+            &format!("all units served after {seconds:.1} s"),
+        );
     }
     context.sleep_until(injected_at + context.duration).await;
     Ok(())
@@ -123,10 +176,14 @@ pub(crate) async fn measure(context: &mut DrillContext<'_>) -> Result<(), Failur
     let mut measured = outage::by_unit(&context.options.journal, &context.run, &context.fault)?;
     let after = context.client.status().await.ok();
     for (name, unit) in &mut context.report.units {
-        let home_after =
-            after.as_ref().and_then(|after| Some(after.units.get(name)?.unit.status.home.clone()));
+        let home_after = after
+            .as_ref()
+            .and_then(|after| Some(after.units.get(name)?.unit.status.home.clone()));
         let outage = measured.remove(name).unwrap_or_else(|| {
-            context.report.failures.push(format!("the workload sent no request to {name}"));
+            context
+                .report
+                .failures
+                .push(format!("the workload sent no request to {name}"));
             UnitOutage::default()
         });
         *unit = UnitOutage {

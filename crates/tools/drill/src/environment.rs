@@ -10,7 +10,9 @@ use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::units_file::UnitsFile;
 use dujiang_api::{DcId, Slot, SlotRange, UnitId};
 use dujiang_devcluster::{Failure, RunState};
-use dujiang_pki::{CaDirectory, Connector, Keyring, anonymous_http_client, ca_file, read_token_file};
+use dujiang_pki::{
+    CaDirectory, Connector, Keyring, anonymous_http_client, ca_file, read_token_file,
+};
 use dujiang_service::files::{parent, read_json};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
@@ -110,8 +112,13 @@ pub struct Credentials {
 impl Credentials {
     /// The current bearer token.
     pub fn token(&self) -> String {
-        let renewed = self.token_file.as_deref().and_then(|file| read_token_file(file).ok());
-        renewed.or_else(|| Some(self.token.clone()?.0)).unwrap_or_default()
+        let renewed = self
+            .token_file
+            .as_deref()
+            .and_then(|file| read_token_file(file).ok());
+        renewed
+            .or_else(|| Some(self.token.clone()?.0))
+            .unwrap_or_default()
     }
 
     /// An HTTP client that trusts the platform's CA. The caller adds [`Self::token`]. Fails if there is no token.
@@ -140,32 +147,50 @@ impl Environment {
     /// The environment of the application `name` in the data directory of a platform that runs or has run.
     pub fn open(data: &Path, name: &str) -> Result<Self, Failure> {
         let spec = applications(data)?.remove(name);
-        Self::new(data, name, spec.ok_or_else(|| not_found(format_args!("application {name}")))?)
+        Self::new(
+            data,
+            name,
+            spec.ok_or_else(|| not_found(format_args!("application {name}")))?,
+        )
     }
 
     pub(crate) fn new(data: &Path, name: &str, spec: ApplicationSpec) -> Result<Self, Failure> {
         let hooks = spec.hooks.unwrap_or_default();
-        let token_file =
-            spec.auth.as_ref().and_then(|auth| auth.drill_token_file.as_ref()).map(PathBuf::from);
+        let token_file = spec
+            .auth
+            .as_ref()
+            .and_then(|auth| auth.drill_token_file.as_ref())
+            .map(PathBuf::from);
         let token = if spec.auth.is_some() {
-            token_file.as_deref().and_then(|file| read_token_file(file).ok())
+            token_file
+                .as_deref()
+                .and_then(|file| read_token_file(file).ok())
         } else {
             let issuer = CaDirectory::of(data).token_issuer();
             let token = issuer.and_then(|issuer| issuer.issue(name, &hooks.token.request(SUBJECT)));
             Some(token.map_err(|e| Failure::because("cannot issue an access token", &e))?)
         };
-        let cli = RunState::read(data)
-            .map_or_else(|_| std::env::current_exe().unwrap_or_default(), |state| state.program);
+        let cli = RunState::read(data).map_or_else(
+            |_| std::env::current_exe().unwrap_or_default(),
+            |state| state.program,
+        );
         let files = units_files(data)?;
         Ok(Self {
             application: name.to_owned(),
             command: resolve(&cli, &spec.command),
             cli,
             data: data.to_owned(),
-            credentials: Credentials { ca_file: ca_file(data), token: token.map(Secret), token_file },
+            credentials: Credentials {
+                ca_file: ca_file(data),
+                token: token.map(Secret),
+                token_file,
+            },
             gateways: files
                 .iter()
-                .map(|file| Gateway { dc: file.dc.clone(), url: file.gateway.clone() })
+                .map(|file| Gateway {
+                    dc: file.dc.clone(),
+                    url: file.gateway.clone(),
+                })
                 .collect(),
             units: units(data, name, files)?,
             hooks,
@@ -177,7 +202,11 @@ impl Environment {
 /// Looks for a bare command name beside the `dujiang` executable; otherwise `PATH` applies.
 pub(crate) fn resolve(cli: &Path, command: &str) -> PathBuf {
     let sibling = parent(cli).join(command);
-    if !command.contains('/') && sibling.is_file() { sibling } else { command.into() }
+    if !command.contains('/') && sibling.is_file() {
+        sibling
+    } else {
+        command.into()
+    }
 }
 
 fn units(
@@ -189,7 +218,11 @@ fn units(
     let secret = Keyring::read(&path).map_err(Failure::file("read", &path))?;
     let mut units = BTreeMap::<UnitId, UnitEndpoints>::new();
     for file in files {
-        for entry in file.units.into_iter().filter(|entry| entry.application.as_str() == application) {
+        for entry in file
+            .units
+            .into_iter()
+            .filter(|entry| entry.application.as_str() == application)
+        {
             let replica = ReplicaEndpoint {
                 host: entry.host,
                 port: entry.port,
@@ -213,9 +246,15 @@ fn applications(data: &Path) -> Result<BTreeMap<String, ApplicationSpec>, Failur
         applications: Vec<Application>,
     }
     let caches = agent_files::<ResourceCache>(data, "resource-cache.json")?;
-    let mut all: Vec<_> = caches.into_iter().flat_map(|cache| cache.applications).collect();
+    let mut all: Vec<_> = caches
+        .into_iter()
+        .flat_map(|cache| cache.applications)
+        .collect();
     all.sort_by_key(|application| application.metadata.revision);
-    Ok(all.into_iter().map(|application| (application.metadata.name, application.spec)).collect())
+    Ok(all
+        .into_iter()
+        .map(|application| (application.metadata.name, application.spec))
+        .collect())
 }
 
 fn units_files(data: &Path) -> Result<Vec<UnitsFile>, Failure> {
@@ -239,7 +278,9 @@ fn agent_files<T: serde::de::DeserializeOwned>(data: &Path, name: &str) -> Resul
 pub fn subdirs(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-        entries => entries?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?,
+        entries => entries?
+            .map(|entry| Ok(entry?.path()))
+            .collect::<io::Result<_>>()?,
     };
     paths.retain(|path| path.is_dir());
     paths.sort_unstable();
@@ -252,7 +293,8 @@ pub(crate) fn no_platform(data: &Path) -> Failure {
 }
 
 pub(crate) fn not_found(object: impl fmt::Display) -> Failure {
-    Failure::usage(format!("{object} was not found")).hint("`dujiang status` lists units and data centers")
+    Failure::usage(format!("{object} was not found"))
+        .hint("`dujiang status` lists units and data centers")
 }
 
 #[cfg(test)]
@@ -268,10 +310,13 @@ mod tests {
         for (dc, host) in [("a", "127.0.11.1"), ("c", "127.0.13.1")] {
             let unit = json!({"unit": "unit-1", "application": "shop", "host": host, "port": 5401, "database": "shop",
                 "role": "shop", "slots": ["0-5460"]});
-            let file =
-                json!({"dc": dc, "gateway": format!("http://{host}:8080"), "mesh": "", "units": [unit]});
+            let file = json!({"dc": dc, "gateway": format!("http://{host}:8080"), "mesh": "", "units": [unit]});
             fs::create_dir_all(data.join("dc").join(dc)).unwrap();
-            fs::write(data.join("dc").join(dc).join("units.json"), file.to_string()).unwrap();
+            fs::write(
+                data.join("dc").join(dc).join("units.json"),
+                file.to_string(),
+            )
+            .unwrap();
         }
         fs::create_dir(data.join("dc/b")).unwrap();
         fs::write(data.join("secret"), "s3cret\n").unwrap();
@@ -281,7 +326,10 @@ mod tests {
         let replica = &replicas[&DcId::new("c").unwrap()];
         assert_eq!((replicas.len(), replica.host.as_str()), (2, "127.0.13.1"));
         // printf unit-1/dujiang | openssl dgst -sha256 -hmac s3cret
-        assert_eq!(replica.password.0, "716dea9c26d2a7eb8fdf707a3f0aa4eabe96346112c2391bef886c479a67a218");
+        assert_eq!(
+            replica.password.0,
+            "716dea9c26d2a7eb8fdf707a3f0aa4eabe96346112c2391bef886c479a67a218"
+        );
         assert!(!format!("{replica:?}").contains(&replica.password.0));
     }
 
@@ -289,7 +337,10 @@ mod tests {
     fn rejects_dir_without_platform() {
         let dir = tempfile::tempdir().unwrap();
         assert!(
-            Environment::open(dir.path(), "shop").unwrap_err().message().starts_with("no platform has run")
+            Environment::open(dir.path(), "shop")
+                .unwrap_err()
+                .message()
+                .starts_with("no platform has run")
         );
     }
 }

@@ -12,8 +12,8 @@ use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_client::Client;
 use dujiang_devcluster::{Failure, current_user};
 use dujiang_evidence::{
-    Digest, Envelope, EvidenceList, FORMAT, Hasher, Kind, Load, Outcome, PublicKey, Report, Verification,
-    html,
+    Digest, Envelope, EvidenceList, FORMAT, Hasher, Kind, Load, Outcome, PublicKey, Report,
+    Verification, html,
 };
 use dujiang_service::files;
 use jiff::Timestamp;
@@ -51,7 +51,11 @@ pub(crate) fn new_report(
         platform: String::new(),
         kind: Kind::Drill,
         subject,
-        outcome: if passed { Outcome::Succeeded } else { Outcome::Failed },
+        outcome: if passed {
+            Outcome::Succeeded
+        } else {
+            Outcome::Failed
+        },
         conclusion,
         started_at,
         ended_at: now,
@@ -71,14 +75,19 @@ pub(crate) fn new_report(
 }
 
 /// Has a report signed, exports it and returns the path of its HTML page.
-pub(crate) async fn submit(client: &Client, data: &Path, report: &Report) -> Result<PathBuf, Failure> {
+pub(crate) async fn submit(
+    client: &Client,
+    data: &Path,
+    report: &Report,
+) -> Result<PathBuf, Failure> {
     let envelope = client.post("/v1/evidence", report).await?;
     export_report(&data.join("evidence"), &report.id, &envelope)
 }
 
 /// Writes a signed report to `dir` as `ID.json` and `ID.html`, and returns the path of the latter.
 pub fn export_report(dir: &Path, id: &str, envelope: &Envelope) -> Result<PathBuf, Failure> {
-    let page = html::page(envelope).map_err(|e| Failure::because("cannot render the report", &e))?;
+    let page =
+        html::page(envelope).map_err(|e| Failure::because("cannot render the report", &e))?;
     let path = dir.join(format!("{id}.html"));
     files::write_json(&dir.join(format!("{id}.json")), envelope)
         .and_then(|()| files::write_durably(&path, page.as_bytes(), files::MODE_PUBLIC))
@@ -95,23 +104,50 @@ pub(crate) async fn submit_drill(
     unit: Option<&UnitId>,
 ) -> Result<PathBuf, Failure> {
     let (drill, findings) = (&context.report, &context.report.verification);
-    let mut report =
-        new_report(id.to_owned(), drill.subject.clone(), drill.passed(), drill.conclusion(), started_at);
+    let mut report = new_report(
+        id.to_owned(),
+        drill.subject.clone(),
+        drill.passed(),
+        drill.conclusion(),
+        started_at,
+    );
     report.measurements = drill.measurements();
-    report.remarks = drill.failures.iter().chain(&findings.notes).cloned().collect();
+    report.remarks = drill
+        .failures
+        .iter()
+        .chain(&findings.notes)
+        .cloned()
+        .collect();
+    report
+        .remarks
+        .extend(drill.losses.iter().map(|(unit, loss)| {
+            format!(
+                "automatic failover of {unit} was blocked: {}",
+                loss.blocked_by
+            )
+        }));
     report.remarks.extend(
         drill
-            .losses
+            .approved_operations
             .iter()
-            .map(|(unit, loss)| format!("automatic failover of {unit} was blocked: {}", loss.blocked_by)),
+            .map(|name| format!("{name} had four-eyes approval")),
     );
     report
         .remarks
-        .extend(drill.approved_operations.iter().map(|name| format!("{name} had four-eyes approval")));
-    report.remarks.push(format!("measured with the timing profile {}", drill.timing));
+        .push(format!("measured with the timing profile {}", drill.timing));
 
-    let WriteCounts { acknowledged, rejected, unknown, lost } = findings.writes;
-    let examples = findings.violations.iter().take(EXAMPLES_MAX).cloned().collect();
+    let WriteCounts {
+        acknowledged,
+        rejected,
+        unknown,
+        lost,
+    } = findings.writes;
+    let examples = findings
+        .violations
+        .iter()
+        .take(EXAMPLES_MAX)
+        .cloned()
+        .collect();
     report.verification = Some(Verification {
         acknowledged,
         rejected,
@@ -139,11 +175,17 @@ pub(crate) async fn submit_drill(
     let mut operations = client.resources::<OperationSpec>().list(None).await?;
     operations.retain(|operation| is_related(operation, started_at, unit));
     operations.sort_by_key(|operation| operation.status.events.first().map(|event| event.at));
-    report.operations = operations.into_iter().map(|operation| operation.metadata.name).collect();
+    report.operations = operations
+        .into_iter()
+        .map(|operation| operation.metadata.name)
+        .collect();
     let deadline = Instant::now() + OPERATION_EVIDENCE_TIMEOUT;
     for name in &report.operations {
         let envelope = loop {
-            match client.get_opt::<Envelope>(&format!("/v1/evidence/{name}")).await? {
+            match client
+                .get_opt::<Envelope>(&format!("/v1/evidence/{name}"))
+                .await?
+            {
                 None if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
                 envelope => break envelope,
             }
@@ -160,8 +202,15 @@ pub(crate) async fn submit_drill(
 
 fn is_related(operation: &Operation, since: Timestamp, unit: Option<&UnitId>) -> bool {
     !operation.spec.is::<Drill>()
-        && operation.status.events.first().is_some_and(|event| event.at >= since)
-        && operation.spec.unit().is_some_and(|target| unit.is_none_or(|unit| *unit == target))
+        && operation
+            .status
+            .events
+            .first()
+            .is_some_and(|event| event.at >= since)
+        && operation
+            .spec
+            .unit()
+            .is_some_and(|target| unit.is_none_or(|unit| *unit == target))
 }
 
 /// A file's digest and length.
@@ -183,9 +232,13 @@ mod tests {
     #[test]
     fn excludes_earlier_and_unrelated_operations() {
         let at = |second| Timestamp::from_second(second).unwrap();
-        let (unit, other) = (UnitId::new("unit-1").unwrap(), UnitId::new("unit-2").unwrap());
+        let (unit, other) = (
+            UnitId::new("unit-1").unwrap(),
+            UnitId::new("unit-2").unwrap(),
+        );
         let move_unit = json!({"type": "move", "params": {"unit": "unit-1", "to": "b"}});
-        let change_user = json!({"type": "change-user", "params": {"user": "li", "change": {"to": "reset"}}});
+        let change_user =
+            json!({"type": "change-user", "params": {"user": "li", "change": {"to": "reset"}}});
         for (spec, second, scope, expected) in [
             (&move_unit, 10, None, true),
             (&move_unit, 10, Some(&unit), true),
@@ -200,7 +253,11 @@ mod tests {
                 None,
                 at(second),
             );
-            assert_eq!(is_related(&operation, at(10), scope), expected, "{spec} at {second} for {scope:?}");
+            assert_eq!(
+                is_related(&operation, at(10), scope),
+                expected,
+                "{spec} at {second} for {scope:?}"
+            );
         }
     }
 }

@@ -17,8 +17,14 @@ pub(crate) fn is_local(data: &Path) -> bool {
 
 /// Powers a data center on or off. The supervisor kills, and does not restart, a data center that is off.
 pub fn set_power(data: &Path, dc: &DcId, on: bool) -> io::Result<()> {
-    let marker = DataDir::open(data).map_err(io::Error::other)?.power_off_marker(dc);
-    if on { files::remove_file(&marker) } else { fs::write(marker, "") }
+    let marker = DataDir::open(data)
+        .map_err(io::Error::other)?
+        .power_off_marker(dc);
+    if on {
+        files::remove_file(&marker)
+    } else {
+        fs::write(marker, "")
+    }
 }
 
 /// Data centers that stay powered off until this is dropped.
@@ -30,9 +36,18 @@ pub(crate) struct PowerFailure {
 impl PowerFailure {
     /// Powers the data centers off and waits until their processes have exited.
     pub(crate) fn inject(data: &Path, data_centers: Vec<DcId>) -> io::Result<Self> {
-        let failure = Self { data: data.to_owned(), data_centers };
-        failure.data_centers.iter().try_for_each(|dc| set_power(data, dc, false))?;
-        failure.data_centers.iter().try_for_each(|dc| processes::kill_all(data, Some(dc)).map(drop))?;
+        let failure = Self {
+            data: data.to_owned(),
+            data_centers,
+        };
+        failure
+            .data_centers
+            .iter()
+            .try_for_each(|dc| set_power(data, dc, false))?;
+        failure
+            .data_centers
+            .iter()
+            .try_for_each(|dc| processes::kill_all(data, Some(dc)).map(drop))?;
         Ok(failure)
     }
 }
@@ -55,7 +70,10 @@ impl Freeze {
     /// Sends SIGSTOP to each process.
     pub fn inject(processes: Vec<Process>) -> io::Result<Self> {
         let freeze = Self(processes);
-        freeze.0.iter().try_for_each(|process| process.signal(Signal::SIGSTOP))?;
+        freeze
+            .0
+            .iter()
+            .try_for_each(|process| process.signal(Signal::SIGSTOP))?;
         Ok(freeze)
     }
 }

@@ -29,14 +29,24 @@ pub enum Goal {
 impl Goal {
     /// The first reason why the platform is not in this state, if any.
     pub fn unmet(self, status: &Status) -> Option<String> {
-        let unit =
-            status.units.iter().find_map(|(name, view)| Some(format!("{name} {}", self.unmet_by(view)?)));
+        let unit = status
+            .units
+            .iter()
+            .find_map(|(name, view)| Some(format!("{name} {}", self.unmet_by(view)?)));
         if unit.is_some() || self == Self::Serving {
             return unit;
         }
-        let agents = status.agents.iter().map(|(dc, view)| ("agent", dc, view.reporting));
-        let gateways = status.gateways.iter().map(|(dc, view)| ("gateway", dc, view.reporting));
-        let (process, dc, _) = agents.chain(gateways).find(|(_, _, reporting)| !reporting)?;
+        let agents = status
+            .agents
+            .iter()
+            .map(|(dc, view)| ("agent", dc, view.reporting));
+        let gateways = status
+            .gateways
+            .iter()
+            .map(|(dc, view)| ("gateway", dc, view.reporting));
+        let (process, dc, _) = agents
+            .chain(gateways)
+            .find(|(_, _, reporting)| !reporting)?;
         Some(format!("the {process} of {dc} is not reporting"))
     }
 
@@ -49,19 +59,38 @@ impl Goal {
         if self == Self::Serving {
             return None;
         }
-        let home = view.replicas.get(&status.home).filter(|replica| replica.reporting);
-        let state = home.and_then(|replica| replica.report.as_ref()).map(|report| &report.state);
-        let Some(ReplicaState::Primary { epoch, open: true, confirmed, standbys }) = state else {
-            return Some(format!("has no primary accepting connections in {}", status.home));
+        let home = view
+            .replicas
+            .get(&status.home)
+            .filter(|replica| replica.reporting);
+        let state = home
+            .and_then(|replica| replica.report.as_ref())
+            .map(|report| &report.state);
+        let Some(ReplicaState::Primary {
+            epoch,
+            open: true,
+            confirmed,
+            standbys,
+        }) = state
+        else {
+            return Some(format!(
+                "has no primary accepting connections in {}",
+                status.home
+            ));
         };
         if *epoch != status.epoch || confirmed.as_ref() != status.desired_set() {
             return Some("has an unconfirmed sync set".to_owned());
         }
         let in_sync = |dc: &DcId| {
             standbys.get(dc).is_some_and(|standby| standby.streaming)
-                && confirmed.as_ref().is_some_and(|set| set.members.contains(dc))
+                && confirmed
+                    .as_ref()
+                    .is_some_and(|set| set.members.contains(dc))
         };
-        let absent = spec.replicas.iter().find(|dc| **dc != status.home && !in_sync(dc));
+        let absent = spec
+            .replicas
+            .iter()
+            .find(|dc| **dc != status.home && !in_sync(dc));
         absent.map(|dc| format!("is waiting for its replica in {dc}"))
     }
 }
@@ -70,7 +99,10 @@ impl Goal {
 pub fn connect(data: &Path, identity: Option<&Path>) -> Result<Client, Failure> {
     let endpoints = RunState::read(data)?.control;
     let file = identity.map_or_else(|| operator_file(data), Path::to_owned);
-    Ok(Client::new(&endpoints, &Identity::from_file(&file).map_err(Failure::file("read", &file))?)?)
+    Ok(Client::new(
+        &endpoints,
+        &Identity::from_file(&file).map_err(Failure::file("read", &file))?,
+    )?)
 }
 
 /// Status polling and operation requests on the API client.
@@ -87,7 +119,11 @@ pub trait ClientExt {
 
     /// Requests a planned move.
     async fn request_move(&self, unit: &UnitId, to: &DcId) -> Result<Operation, Failure> {
-        self.submit(&Move { unit: unit.clone(), to: to.clone() }).await
+        self.submit(&Move {
+            unit: unit.clone(),
+            to: to.clone(),
+        })
+        .await
     }
 
     /// Polls until `unmet` returns `None`, tolerating an unreachable control plane. A timeout reports the last reason.
@@ -106,7 +142,10 @@ pub trait ClientExt {
                 Err(failure) => failure.message().to_owned(),
             };
             if Instant::now() >= deadline {
-                return Err(Failure::failed(format!("timed out after {} s: {reason}", timeout.as_secs())));
+                return Err(Failure::failed(format!(
+                    "timed out after {} s: {reason}",
+                    timeout.as_secs()
+                )));
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -115,11 +154,17 @@ pub trait ClientExt {
 
 impl ClientExt for Client {
     async fn status(&self) -> Result<Status, Failure> {
-        Ok(self.request(Method::GET, "/v1/status").timeout(STATUS_TIMEOUT).json().await?)
+        Ok(self
+            .request(Method::GET, "/v1/status")
+            .timeout(STATUS_TIMEOUT)
+            .json()
+            .await?)
     }
 
     async fn submit(&self, params: &impl Params) -> Result<Operation, Failure> {
-        Ok(self.post("/v1/operations", &OperationSpec::new(params)).await?)
+        Ok(self
+            .post("/v1/operations", &OperationSpec::new(params))
+            .await?)
     }
 
     async fn operation(&self, name: &str) -> Result<Operation, Failure> {

@@ -49,16 +49,26 @@ impl Hook {
                 environment.application
             )));
         };
-        Self::spawn(name, Command::new(resolve(&environment.cli, command)).args(args))
-            .map_err(|e| Failure::because(format!("cannot run the {name} hook {command}"), &e))
+        Self::spawn(
+            name,
+            Command::new(resolve(&environment.cli, command)).args(args),
+        )
+        .map_err(|e| Failure::because(format!("cannot run the {name} hook {command}"), &e))
     }
 
     fn spawn(name: &'static str, command: &mut Command) -> io::Result<Self> {
         let stderr = tempfile::tempfile()?;
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(stderr.try_clone()?);
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(stderr.try_clone()?);
         // Its own process group lets the hook survive the Ctrl-C that cancels a drill.
         let mut child = command.process_group(0).kill_on_drop(true).spawn()?;
-        let (stdin, stdout) = child.stdin.take().zip(child.stdout.take()).ok_or(io::ErrorKind::BrokenPipe)?;
+        let (stdin, stdout) = child
+            .stdin
+            .take()
+            .zip(child.stdout.take())
+            .ok_or(io::ErrorKind::BrokenPipe)?;
         Ok(Self {
             name,
             timeout: RESPONSE_TIMEOUT,
@@ -70,22 +80,41 @@ impl Hook {
     }
 
     /// Sends a request and decodes the response. An exit, a timeout or invalid JSON is an error.
-    pub(crate) async fn call<T: DeserializeOwned>(&mut self, request: &impl Serialize) -> Result<T, Failure> {
+    pub(crate) async fn call<T: DeserializeOwned>(
+        &mut self,
+        request: &impl Serialize,
+    ) -> Result<T, Failure> {
         let response = tokio::time::timeout(self.timeout, self.exchange(request)).await;
-        response.map_err(io::Error::from).flatten().map_err(|error| {
-            let mut tail = [0; STDERR_BYTES];
-            let size = self.stderr.metadata().map_or(0, |metadata| metadata.len());
-            let length =
-                self.stderr.read_at(&mut tail, size.saturating_sub(STDERR_BYTES as u64)).unwrap_or(0);
-            let stderr = String::from_utf8_lossy(&tail[..length]);
-            Failure::failed(format!("the {} hook failed ({error}): {}", self.name, stderr.trim()))
-        })
+        response
+            .map_err(io::Error::from)
+            .flatten()
+            .map_err(|error| {
+                let mut tail = [0; STDERR_BYTES];
+                let size = self.stderr.metadata().map_or(0, |metadata| metadata.len());
+                let length = self
+                    .stderr
+                    .read_at(&mut tail, size.saturating_sub(STDERR_BYTES as u64))
+                    .unwrap_or(0);
+                let stderr = String::from_utf8_lossy(&tail[..length]);
+                Failure::failed(format!(
+                    "the {} hook failed ({error}): {}",
+                    self.name,
+                    stderr.trim()
+                ))
+            })
     }
 
     async fn exchange<T: DeserializeOwned>(&mut self, request: &impl Serialize) -> io::Result<T> {
-        self.stdin.write_all((serde_json::to_string(request)? + "\n").as_bytes()).await?;
+        self.stdin
+            .write_all((serde_json::to_string(request)? + "\n").as_bytes())
+            .await?;
         let mut line = String::new();
-        if (&mut self.stdout).take(RESPONSE_BYTES_MAX).read_line(&mut line).await? == 0 {
+        if (&mut self.stdout)
+            .take(RESPONSE_BYTES_MAX)
+            .read_line(&mut line)
+            .await?
+            == 0
+        {
             return Err(io::Error::other("no response"));
         }
         Ok(serde_json::from_str(&line)?)
@@ -100,7 +129,13 @@ pub async fn smoke_test(
 ) -> Result<Option<String>, Failure> {
     let mut results = Vec::new();
     for (name, spec) in applications.iter().filter(|(_, spec)| spec.auth.is_none()) {
-        let Some(hooks) = spec.hooks.as_ref().filter(|hooks| !hooks.smoke_test.is_empty()) else { continue };
+        let Some(hooks) = spec
+            .hooks
+            .as_ref()
+            .filter(|hooks| !hooks.smoke_test.is_empty())
+        else {
+            continue;
+        };
         let environment = Environment::new(data, name.as_str(), spec.clone())?;
         let mut hook = Hook::start(&environment, "smoke_test", &hooks.smoke_test)?;
         hook.timeout = SMOKE_TEST_TIMEOUT;
@@ -125,20 +160,33 @@ mod tests {
             r#"while read -r line; do [ "$line" = '{"request":"stop"}' ] && echo '{"violations":["x"]}'; done"#,
         );
         for _ in 0..2 {
-            assert_eq!(hook.call::<Findings>(&WorkloadRequest::Stop).await.unwrap().violations, ["x"]);
+            assert_eq!(
+                hook.call::<Findings>(&WorkloadRequest::Stop)
+                    .await
+                    .unwrap()
+                    .violations,
+                ["x"]
+            );
         }
     }
 
     #[tokio::test]
     async fn broken_hook_never_passes() {
         for (script, timeout_ms, expected) in [
-            ("read line; echo no database >&2; exit 1", 60_000, "no database"),
+            (
+                "read line; echo no database >&2; exit 1",
+                60_000,
+                "no database",
+            ),
             ("read line; echo {}", 60_000, "missing field `violations`"),
             ("read line; read line", 1, "timed out"),
         ] {
             let mut hook = shell(script);
             hook.timeout = Duration::from_millis(timeout_ms);
-            let failure = hook.call::<Findings>(&WorkloadRequest::Stop).await.unwrap_err();
+            let failure = hook
+                .call::<Findings>(&WorkloadRequest::Stop)
+                .await
+                .unwrap_err();
             assert!(failure.message().contains(expected), "{failure}");
         }
     }

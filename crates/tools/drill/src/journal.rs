@@ -33,7 +33,11 @@ pub fn new_run() -> String {
 
 /// The journal's clock, which all processes of a host share: `CLOCK_MONOTONIC` in microseconds.
 pub fn now_us() -> u64 {
-    let now = Duration::from(ClockId::CLOCK_MONOTONIC.now().expect("Linux has a monotonic clock"));
+    let now = Duration::from(
+        ClockId::CLOCK_MONOTONIC
+            .now()
+            .expect("Linux has a monotonic clock"),
+    );
     u64::try_from(now.as_micros()).unwrap_or(u64::MAX)
 }
 
@@ -128,7 +132,14 @@ pub enum Outcome<R = Value> {
 impl<R: Serialize> Outcome<R> {
     /// Whether the attempt failed because of the platform, regardless of later retries.
     pub fn is_failure(&self) -> bool {
-        matches!(self, Self::Unknown { .. } | Self::Rejected { transient: true, .. })
+        matches!(
+            self,
+            Self::Unknown { .. }
+                | Self::Rejected {
+                    transient: true,
+                    ..
+                }
+        )
     }
 
     /// Converts a typed receipt to JSON.
@@ -152,12 +163,28 @@ impl JournalWriter {
     /// Opens the journal, appending to what an earlier load has written, and writes the header.
     pub fn open(path: &Path, run: &str, seed: u64) -> Result<Self, Failure> {
         let fail = |error: io::Error| {
-            Failure::because(format!("cannot open the journal {}", path.display()), &error)
+            Failure::because(
+                format!("cannot open the journal {}", path.display()),
+                &error,
+            )
         };
-        let mut file = OpenOptions::new().create(true).read(true).append(true).open(path).map_err(fail)?;
+        let mut file = OpenOptions::new()
+            .create(true)
+            .read(true)
+            .append(true)
+            .open(path)
+            .map_err(fail)?;
         terminate_last_line(&mut file).map_err(fail)?;
-        let writer = Self { path: path.to_owned(), file: Mutex::new(file) };
-        let header = Header { format: FORMAT, run: run.to_owned(), seed, at: Timestamp::now() };
+        let writer = Self {
+            path: path.to_owned(),
+            file: Mutex::new(file),
+        };
+        let header = Header {
+            format: FORMAT,
+            run: run.to_owned(),
+            seed,
+            at: Timestamp::now(),
+        };
         writer.write(&Line::Header(header))?;
         Ok(writer)
     }
@@ -165,7 +192,10 @@ impl JournalWriter {
     /// Appends one line and hands it to the operating system.
     pub fn write(&self, line: &Line) -> Result<(), Failure> {
         let fail = |error: io::Error| {
-            Failure::because(format!("cannot write the journal {}", self.path.display()), &error)
+            Failure::because(
+                format!("cannot write the journal {}", self.path.display()),
+                &error,
+            )
         };
         let mut text = serde_json::to_vec(line).map_err(|e| fail(e.into()))?;
         text.push(b'\n');
@@ -182,13 +212,21 @@ fn terminate_last_line(file: &mut File) -> io::Result<()> {
     file.seek(SeekFrom::End(-1))?;
     let mut last = [0];
     file.read_exact(&mut last)?;
-    if last == *b"\n" { Ok(()) } else { file.write_all(b"\n") }
+    if last == *b"\n" {
+        Ok(())
+    } else {
+        file.write_all(b"\n")
+    }
 }
 
 /// Reads a journal line by line. A truncated line is tolerated only at the end of a run.
 pub fn scan(path: &Path, mut visit: impl FnMut(Line)) -> Result<(), Failure> {
-    let fail =
-        |error: io::Error| Failure::because(format!("cannot read the journal {}", path.display()), &error);
+    let fail = |error: io::Error| {
+        Failure::because(
+            format!("cannot read the journal {}", path.display()),
+            &error,
+        )
+    };
     let mut reader = BufReader::new(File::open(path).map_err(fail)?);
     let mut truncated: Option<(usize, serde_json::Error)> = None;
     let mut text = Vec::new();
@@ -225,8 +263,11 @@ pub(crate) mod tests {
         (sent_us, at_us): (u64, u64),
         outcome: Outcome,
     ) -> [Line; 2] {
-        let (unit, at, gateway) =
-            (UnitId::new("unit-1").unwrap(), Timestamp::UNIX_EPOCH, DcId::new("a").ok());
+        let (unit, at, gateway) = (
+            UnitId::new("unit-1").unwrap(),
+            Timestamp::UNIX_EPOCH,
+            DcId::new("a").ok(),
+        );
         let sent = Sent {
             key: key.into(),
             attempt,
@@ -255,11 +296,16 @@ pub(crate) mod tests {
     }
 
     pub(crate) fn rejected(transient: bool) -> Outcome {
-        Outcome::Rejected { code: "code".into(), transient }
+        Outcome::Rejected {
+            code: "code".into(),
+            transient,
+        }
     }
 
     pub(crate) fn unknown() -> Outcome {
-        Outcome::Unknown { reason: "reset".into() }
+        Outcome::Unknown {
+            reason: "reset".into(),
+        }
     }
 
     fn read(path: &Path) -> Result<Vec<Line>, Failure> {
@@ -272,14 +318,26 @@ pub(crate) mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let lines = attempt("a-1", 1, (0, 1), acknowledged());
         let first = JournalWriter::open(file.path(), "a", 1).unwrap();
-        lines.iter().cycle().take(3).for_each(|line| first.write(line).unwrap());
-        file.as_file().set_len(file.as_file().metadata().unwrap().len() - 7).unwrap();
+        lines
+            .iter()
+            .cycle()
+            .take(3)
+            .for_each(|line| first.write(line).unwrap());
+        file.as_file()
+            .set_len(file.as_file().metadata().unwrap().len() - 7)
+            .unwrap();
         assert_eq!(read(file.path()).unwrap()[1..], lines);
 
-        JournalWriter::open(file.path(), "b", 1).unwrap().write(&lines[0]).unwrap();
+        JournalWriter::open(file.path(), "b", 1)
+            .unwrap()
+            .write(&lines[0])
+            .unwrap();
         let all = read(file.path()).unwrap();
         assert_eq!(all[1..3], lines);
-        assert!(matches!(all[3..], [Line::Header(_), Line::Sent(_)]), "{all:?}");
+        assert!(
+            matches!(all[3..], [Line::Header(_), Line::Sent(_)]),
+            "{all:?}"
+        );
     }
 
     #[test]
@@ -287,8 +345,15 @@ pub(crate) mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let writer = JournalWriter::open(file.path(), "a", 1).unwrap();
         lock(&writer.file).write_all(b"{\"event\":\n").unwrap();
-        writer.write(&attempt("a-1", 1, (0, 1), unknown())[0]).unwrap();
-        assert!(read(file.path()).unwrap_err().message().contains(":2 is not a journal line"));
+        writer
+            .write(&attempt("a-1", 1, (0, 1), unknown())[0])
+            .unwrap();
+        assert!(
+            read(file.path())
+                .unwrap_err()
+                .message()
+                .contains(":2 is not a journal line")
+        );
     }
 
     #[test]

@@ -31,14 +31,21 @@ impl DrillLock {
     fn try_acquire(data: &Path) -> Result<Option<Self>, Failure> {
         let failed = |error: io::Error| match error.kind() {
             io::ErrorKind::NotFound => no_platform(data),
-            _ => Failure::because(format!("cannot lock {}", data.join(LOCK_FILE).display()), &error),
+            _ => Failure::because(
+                format!("cannot lock {}", data.join(LOCK_FILE).display()),
+                &error,
+            ),
         };
-        let file = File::options().create(true).append(true).open(data.join(LOCK_FILE)).map_err(failed)?;
+        let file = File::options()
+            .create(true)
+            .append(true)
+            .open(data.join(LOCK_FILE))
+            .map_err(failed)?;
         match file.try_lock() {
             // The previous drill may have ended before it saw a stop request.
-            Ok(()) => {
-                files::remove_file(&data.join(STOP_FILE)).map(|()| Some(Self { _file: file })).map_err(failed)
-            }
+            Ok(()) => files::remove_file(&data.join(STOP_FILE))
+                .map(|()| Some(Self { _file: file }))
+                .map_err(failed),
             Err(TryLockError::WouldBlock) => Ok(None),
             Err(TryLockError::Error(error)) => Err(failed(error)),
         }
@@ -51,8 +58,12 @@ pub async fn run_exclusive<T>(
     drills: impl AsyncFnOnce(&CancellationToken) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     let _lock = DrillLock::acquire(data)?;
-    let listen = |kind| signal(kind).map_err(|e| Failure::because("cannot install a signal handler", &e));
-    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    let listen =
+        |kind| signal(kind).map_err(|e| Failure::because("cannot install a signal handler", &e));
+    let (mut interrupt, mut terminate) = (
+        listen(SignalKind::interrupt())?,
+        listen(SignalKind::terminate())?,
+    );
     let cancel = CancellationToken::new();
     let mut drills = Box::pin(drills(&cancel));
     let mut signals = 0;
@@ -67,13 +78,19 @@ pub async fn run_exclusive<T>(
             cancel.cancel();
         }
     }
-    Err(Failure::failed("the drill was aborted: the fault is healed, and there is no report"))
+    Err(Failure::failed(
+        "the drill was aborted: the fault is healed, and there is no report",
+    ))
 }
 
 /// Requests cancellation of the running drill. Works without the control plane.
 pub fn request_stop(data: &Path) -> Result<(), Failure> {
     if DrillLock::try_acquire(data)?.is_some() {
-        return Err(Failure::failed(format!("no drill is running on the platform in {}", data.display())));
+        return Err(Failure::failed(format!(
+            "no drill is running on the platform in {}",
+            data.display()
+        )));
     }
-    fs::write(data.join(STOP_FILE), "").map_err(|e| Failure::because("cannot write the stop request", &e))
+    fs::write(data.join(STOP_FILE), "")
+        .map_err(|e| Failure::because("cannot write the stop request", &e))
 }

@@ -78,17 +78,24 @@ impl LossReport {
         unverified: &[UnverifiedInterval],
     ) -> Result<Self, Failure> {
         let decoder = &environment.hooks.loss_decoder;
-        let request = client.request(Method::GET, &format!("/v1/units/{unit}/losses")).timeout(READ_TIMEOUT);
-        let UnitLosses { manifests, unreachable } = request.json().await?;
+        let request = client
+            .request(Method::GET, &format!("/v1/units/{unit}/losses"))
+            .timeout(READ_TIMEOUT);
+        let UnitLosses {
+            manifests,
+            unreachable,
+        } = request.json().await?;
         let (files, manifests): (Vec<_>, Vec<_>) = manifests.into_iter().unzip();
         let uncovered = unverified.iter().filter(|interval| {
-            !manifests
-                .iter()
-                .any(|manifest| manifest.dc == interval.dc && manifest.epoch == Some(interval.epoch))
+            !manifests.iter().any(|manifest| {
+                manifest.dc == interval.dc && manifest.epoch == Some(interval.epoch)
+            })
         });
         let mut unknown: Vec<_> = uncovered.map(ToString::to_string).collect();
         unknown.extend(
-            unreachable.iter().map(|(host, cause)| format!("{host} may have loss manifests: {cause}")),
+            unreachable
+                .iter()
+                .map(|(host, cause)| format!("{host} may have loss manifests: {cause}")),
         );
         for (file, manifest) in files.iter().zip(&manifests) {
             if let Some(reason) = &manifest.incomplete {
@@ -101,8 +108,14 @@ impl LossReport {
         }
         let mut result = DecodedLosses::default();
         if !decoder.is_empty() {
-            let request = DecodeRequest { environment: environment.clone(), unit: unit.clone(), manifests };
-            result = Hook::start(environment, "loss_decoder", decoder)?.call(&request).await?;
+            let request = DecodeRequest {
+                environment: environment.clone(),
+                unit: unit.clone(),
+                manifests,
+            };
+            result = Hook::start(environment, "loss_decoder", decoder)?
+                .call(&request)
+                .await?;
         }
         let mut responses = Responses::default();
         if !result.records.is_empty() {
@@ -118,24 +131,46 @@ impl LossReport {
             }
         }
         let lost = responses.assess(result.records);
-        Ok(Self { manifests: files, columns: result.columns, lost, unknown })
+        Ok(Self {
+            manifests: files,
+            columns: result.columns,
+            lost,
+            unknown,
+        })
     }
 
     /// A header row followed by one row per record.
     pub fn rows(&self) -> Vec<Vec<String>> {
         let row = |head: [&str; 2], values: &[String], tail: [&str; 4]| {
-            head.into_iter().chain(values.iter().map(String::as_str)).chain(tail).map(str::to_owned).collect()
+            head.into_iter()
+                .chain(values.iter().map(String::as_str))
+                .chain(tail)
+                .map(str::to_owned)
+                .collect()
         };
-        let mut rows =
-            vec![row(["id", "key"], &self.columns, ["acknowledged", "present", "action", "correction"])];
-        for LostWrite { record, acknowledged, action } in &self.lost {
-            let [acknowledged, action] =
-                [format!("{acknowledged:?}"), format!("{action:?}")].map(|name| name.to_lowercase());
+        let mut rows = vec![row(
+            ["id", "key"],
+            &self.columns,
+            ["acknowledged", "present", "action", "correction"],
+        )];
+        for LostWrite {
+            record,
+            acknowledged,
+            action,
+        } in &self.lost
+        {
+            let [acknowledged, action] = [format!("{acknowledged:?}"), format!("{action:?}")]
+                .map(|name| name.to_lowercase());
             let head = [&record.id, record.key.as_deref().unwrap_or_default()];
             rows.push(row(
                 head,
                 &record.values,
-                [&acknowledged, &record.present.to_string(), &action, &record.correction],
+                [
+                    &acknowledged,
+                    &record.present.to_string(),
+                    &action,
+                    &record.correction,
+                ],
             ));
         }
         rows
@@ -145,10 +180,13 @@ impl LossReport {
     pub fn to_csv(&self) -> io::Result<Vec<u8>> {
         let mut writer = csv::Writer::from_writer(Vec::new());
         for row in self.rows() {
-            writer.write_record(
-                row.into_iter()
-                    .map(|cell| if cell.starts_with(['=', '+', '@']) { format!("'{cell}") } else { cell }),
-            )?;
+            writer.write_record(row.into_iter().map(|cell| {
+                if cell.starts_with(['=', '+', '@']) {
+                    format!("'{cell}")
+                } else {
+                    cell
+                }
+            }))?;
         }
         writer.into_inner().map_err(csv::IntoInnerError::into_error)
     }
@@ -174,36 +212,67 @@ struct Responses {
 }
 
 impl Responses {
-    async fn download(&mut self, client: &Client, host: &str, unit: &UnitId) -> Result<(), Failure> {
-        let request =
-            client.request(Method::GET, &format!("/v1/hosts/{host}/responses")).timeout(READ_TIMEOUT);
+    async fn download(
+        &mut self,
+        client: &Client,
+        host: &str,
+        unit: &UnitId,
+    ) -> Result<(), Failure> {
+        let request = client
+            .request(Method::GET, &format!("/v1/hosts/{host}/responses"))
+            .timeout(READ_TIMEOUT);
         let journal = request.send().await?.text().await;
-        self.add(&journal.map_err(|e| Failure::because("the download failed", &e))?, unit);
+        self.add(
+            &journal.map_err(|e| Failure::because("the download failed", &e))?,
+            unit,
+        );
         Ok(())
     }
 
     fn add(&mut self, journal: &str, unit: &UnitId) {
         // A killed gateway may leave a truncated line.
-        let records = journal.lines().filter_map(|line| serde_json::from_str::<ResponseRecord>(line).ok());
+        let records = journal
+            .lines()
+            .filter_map(|line| serde_json::from_str::<ResponseRecord>(line).ok());
         for record in records.filter(|record| record.unit == *unit) {
             if (200..300).contains(&record.status) {
-                self.written.extend(record.written.iter().flat_map(|ids| ids.split(',')).map(str::to_owned));
+                self.written.extend(
+                    record
+                        .written
+                        .iter()
+                        .flat_map(|ids| ids.split(','))
+                        .map(str::to_owned),
+                );
             }
-            self.statuses.entry(record.key).or_default().insert(record.status);
+            self.statuses
+                .entry(record.key)
+                .or_default()
+                .insert(record.status);
         }
     }
 
     fn acknowledged(&self, record: &LostRecord) -> Acknowledged {
-        if record.id.get(..ID_PREFIX).is_some_and(|prefix| self.written.contains(prefix)) {
+        if record
+            .id
+            .get(..ID_PREFIX)
+            .is_some_and(|prefix| self.written.contains(prefix))
+        {
             return Acknowledged::Yes;
         }
-        let Some(key) = &record.key else { return Acknowledged::Unknown };
+        let Some(key) = &record.key else {
+            return Acknowledged::Unknown;
+        };
         // Responses that the gateway produced itself, such as timeouts, are journaled without the caller's scope.
         let unscoped = self.statuses.get(client_key(key));
-        let rejected = |statuses: &BTreeSet<u16>| statuses.iter().all(|status| (400..500).contains(status));
+        let rejected =
+            |statuses: &BTreeSet<u16>| statuses.iter().all(|status| (400..500).contains(status));
         match self.statuses.get(key) {
-            Some(statuses) if statuses.iter().any(|status| (200..300).contains(status)) => Acknowledged::Yes,
-            Some(statuses) if !self.is_incomplete && rejected(statuses) && unscoped.is_none_or(rejected) => {
+            Some(statuses) if statuses.iter().any(|status| (200..300).contains(status)) => {
+                Acknowledged::Yes
+            }
+            Some(statuses)
+                if !self.is_incomplete && rejected(statuses) && unscoped.is_none_or(rejected) =>
+            {
                 Acknowledged::No
             }
             // A missing line proves nothing: journals rotate, and a killed gateway loses its buffer.
@@ -225,7 +294,11 @@ impl Responses {
                     Action::None
                 }
             };
-            LostWrite { record, acknowledged, action }
+            LostWrite {
+                record,
+                acknowledged,
+                action,
+            }
         };
         records.into_iter().map(assess).collect()
     }
@@ -251,11 +324,22 @@ mod tests {
     #[test]
     fn scopes_responses_to_caller() {
         let statuses = [("~li 1", 201), ("~wu 1", 422), ("~wu 2", 409), ("2", 504)];
-        let statuses = statuses.map(|(key, status)| (key.to_owned(), BTreeSet::from([status]))).into();
-        let responses = Responses { statuses, ..Responses::default() };
+        let statuses = statuses
+            .map(|(key, status)| (key.to_owned(), BTreeSet::from([status])))
+            .into();
+        let responses = Responses {
+            statuses,
+            ..Responses::default()
+        };
         assert_eq!(
-            ["~li 1", "~wu 1", "~gu 1", "~wu 2"].map(|key| responses.acknowledged(&record("id", key))),
-            [Acknowledged::Yes, Acknowledged::No, Acknowledged::Unknown, Acknowledged::Unknown]
+            ["~li 1", "~wu 1", "~gu 1", "~wu 2"]
+                .map(|key| responses.acknowledged(&record("id", key))),
+            [
+                Acknowledged::Yes,
+                Acknowledged::No,
+                Acknowledged::Unknown,
+                Acknowledged::Unknown
+            ]
         );
     }
 
@@ -278,13 +362,18 @@ mod tests {
         ];
         responses.add(&lines.join("\n"), &unit);
         let mut records = Vec::from(
-            ["ok", "ok", "rejected", "timeout", "unjournaled", "retried"].map(|key| record(key, key)),
+            ["ok", "ok", "rejected", "timeout", "unjournaled", "retried"]
+                .map(|key| record(key, key)),
         );
         records.push(record(bulk_id, "item-1"));
         let lost = responses.assess(records);
         assert_eq!(
             lost.iter()
-                .map(|lost| (lost.acknowledged, lost.action, lost.record.correction.as_str()))
+                .map(|lost| (
+                    lost.acknowledged,
+                    lost.action,
+                    lost.record.correction.as_str()
+                ))
                 .collect::<Vec<_>>(),
             [
                 (Acknowledged::Yes, Action::Reapply, "fix"),
@@ -295,8 +384,13 @@ mod tests {
                 (Acknowledged::Yes, Action::Reapply, "fix"),
             ]
         );
-        let csv =
-            LossReport { columns: vec!["text".into()], lost, ..LossReport::default() }.to_csv().unwrap();
+        let csv = LossReport {
+            columns: vec!["text".into()],
+            lost,
+            ..LossReport::default()
+        }
+        .to_csv()
+        .unwrap();
         assert_eq!(
             String::from_utf8(csv).unwrap().lines().nth(1),
             Some(r#"ok,ok,"'=1,""x""",yes,false,reapply,fix"#)

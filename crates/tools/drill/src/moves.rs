@@ -32,23 +32,41 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     let resource = &before.units[unit].unit;
     let mut home = &resource.status.home;
-    let targets = resource.spec.replicas.iter().cycle().skip_while(|dc| **dc != resource.status.home).skip(1);
+    let targets = resource
+        .spec
+        .replicas
+        .iter()
+        .cycle()
+        .skip_while(|dc| **dc != resource.status.home)
+        .skip(1);
     let mut notification = Some(WorkloadRequest::AfterFault);
     for (number, to) in (1..=count).zip(targets) {
-        context.event(operation, "moving", &format!("move {number} of {count}: {unit} from {home} to {to}"));
+        context.event(
+            operation,
+            "moving",
+            &format!("move {number} of {count}: {unit} from {home} to {to}"),
+        );
         let requested_us = now_us();
         let mut aborted = 0;
         while let Err(failure) = move_once(context, unit, to, &mut notification).await {
             aborted += 1;
             if aborted > RETRIES_MAX {
-                return Err(Failure::because(format!("the move of {unit} to {to} failed"), &failure));
+                return Err(Failure::because(
+                    format!("the move of {unit} to {to} failed"),
+                    &failure,
+                ));
             }
             (context.progress)(failure.message());
             context.sleep_until(Instant::now() + context.duration).await;
         }
-        context.report.moves.push(unmeasured(home, to, (requested_us, now_us()), aborted));
+        context
+            .report
+            .moves
+            .push(unmeasured(home, to, (requested_us, now_us()), aborted));
         home = to;
-        context.wait_for(WAIT_TIMEOUT, |status| Goal::Healthy.unmet(status)).await?;
+        context
+            .wait_for(WAIT_TIMEOUT, |status| Goal::Healthy.unmet(status))
+            .await?;
         context.sleep_until(Instant::now() + context.duration).await;
         if context.options.cancel.is_cancelled() {
             break;
@@ -70,19 +88,33 @@ async fn move_once(
     let deadline = Instant::now() + WAIT_TIMEOUT;
     while Instant::now() < deadline {
         // The move continues across a restart of the control plane.
-        match context.client.operation(&name).await.map(|operation| operation.status) {
+        match context
+            .client
+            .operation(&name)
+            .await
+            .map(|operation| operation.status)
+        {
             Ok(status) if status.state == OperationState::Succeeded => return Ok(()),
             Ok(status) if status.state == OperationState::Failed => {
-                return Err(Failure::failed(status.events.last().map_or("", |event| &event.reason)));
+                return Err(Failure::failed(
+                    status.events.last().map_or("", |event| &event.reason),
+                ));
             }
             _ => sleep(POLL_INTERVAL).await,
         }
     }
-    Err(Failure::failed(format!("{name} did not finish within {} s", WAIT_TIMEOUT.as_secs())))
+    Err(Failure::failed(format!(
+        "{name} did not finish within {} s",
+        WAIT_TIMEOUT.as_secs()
+    )))
 }
 
 fn unmeasured(from: &DcId, to: &DcId, interval_us: (u64, u64), aborted: u32) -> MoveOutcome {
-    let (from, to, duration_ms) = (from.clone(), to.clone(), elapsed_ms(interval_us.0, interval_us.1));
+    let (from, to, duration_ms) = (
+        from.clone(),
+        to.clone(),
+        elapsed_ms(interval_us.0, interval_us.1),
+    );
     MoveOutcome {
         from,
         to,
@@ -98,13 +130,29 @@ fn unmeasured(from: &DcId, to: &DcId, interval_us: (u64, u64), aborted: u32) -> 
 /// Completes each move's outcome from the journal.
 pub(crate) fn measure(context: &mut DrillContext<'_>, unit: &UnitId) -> Result<(), Failure> {
     let report = &mut context.report;
-    measure_holds(&context.options.journal, &context.run, unit, &mut report.moves)?;
-    report.median_hold_ms = median(report.moves.iter().map(|outcome| outcome.longest_hold_ms).collect());
+    measure_holds(
+        &context.options.journal,
+        &context.run,
+        unit,
+        &mut report.moves,
+    )?;
+    report.median_hold_ms = median(
+        report
+            .moves
+            .iter()
+            .map(|outcome| outcome.longest_hold_ms)
+            .collect(),
+    );
     report.limit_ms = Some(HOLD_LIMIT_MS);
     Ok(())
 }
 
-fn measure_holds(path: &Path, run: &str, unit: &UnitId, moves: &mut [MoveOutcome]) -> Result<(), Failure> {
+fn measure_holds(
+    path: &Path,
+    run: &str,
+    unit: &UnitId,
+    moves: &mut [MoveOutcome],
+) -> Result<(), Failure> {
     let mut first_sent_us = HashMap::new();
     let mut last_write_us = None::<u64>;
     journal::scan(path, |line| match line {
@@ -112,20 +160,24 @@ fn measure_holds(path: &Path, run: &str, unit: &UnitId, moves: &mut [MoveOutcome
             first_sent_us.entry(sent.key).or_insert(sent.at_us);
         }
         Line::Ended(ended) if ended.key.starts_with(run) => {
-            let write =
-                first_sent_us.get(&ended.key).filter(|_| matches!(ended.outcome, Outcome::Acknowledged(_)));
+            let write = first_sent_us
+                .get(&ended.key)
+                .filter(|_| matches!(ended.outcome, Outcome::Acknowledged(_)));
             for outcome in &mut *moves {
                 let (start_us, end_us) = outcome.interval_us;
                 let overlap_ms = |from_us| {
-                    (from_us <= end_us && ended.at_us >= start_us).then(|| elapsed_ms(from_us, ended.at_us))
+                    (from_us <= end_us && ended.at_us >= start_us)
+                        .then(|| elapsed_ms(from_us, ended.at_us))
                 };
                 outcome.failed_requests +=
                     u64::from(overlap_ms(ended.sent_us).is_some() && ended.outcome.is_failure());
                 if let Some(sent_us) = write {
-                    outcome.longest_hold_ms =
-                        outcome.longest_hold_ms.max(overlap_ms(*sent_us).unwrap_or(0.0));
-                    outcome.longest_gap_ms =
-                        outcome.longest_gap_ms.max(last_write_us.and_then(overlap_ms).unwrap_or(0.0));
+                    outcome.longest_hold_ms = outcome
+                        .longest_hold_ms
+                        .max(overlap_ms(*sent_us).unwrap_or(0.0));
+                    outcome.longest_gap_ms = outcome
+                        .longest_gap_ms
+                        .max(last_write_us.and_then(overlap_ms).unwrap_or(0.0));
                 }
             }
             last_write_us = last_write_us.max(write.map(|_| ended.at_us));
@@ -140,7 +192,10 @@ fn elapsed_ms(from_us: u64, until_us: u64) -> f64 {
 
 fn median(mut values: Vec<f64>) -> Option<f64> {
     values.sort_unstable_by(f64::total_cmp);
-    Some(f64::midpoint(values[values.len().checked_sub(1)? / 2], values[values.len() / 2]))
+    Some(f64::midpoint(
+        values[values.len().checked_sub(1)? / 2],
+        values[values.len() / 2],
+    ))
 }
 
 #[cfg(test)]
@@ -175,7 +230,13 @@ mod tests {
         let dc = DcId::new("a").unwrap();
         let mut moves = [(1_000_000, 1_300_000), (5_050_000, 5_200_000)]
             .map(|interval| unmeasured(&dc, &dc, interval, 0));
-        measure_holds(file.path(), "r", &UnitId::new("unit-1").unwrap(), &mut moves).unwrap();
+        measure_holds(
+            file.path(),
+            "r",
+            &UnitId::new("unit-1").unwrap(),
+            &mut moves,
+        )
+        .unwrap();
         assert!((moves[0].longest_hold_ms - 300.0).abs() < 0.1, "{moves:?}");
         assert!((moves[0].longest_gap_ms - 315.0).abs() < 0.1, "{moves:?}");
         assert_eq!((moves[0].failed_requests, moves[1].failed_requests), (0, 1));

@@ -32,11 +32,22 @@ pub async fn request_and_run(
 ) -> Result<Report, Failure> {
     let mut operation = None;
     if let Some(params) = scenario.to_params(options) {
-        let params = Drill { attended: !is_local(&environment.data), ..params };
+        let params = Drill {
+            attended: !is_local(&environment.data),
+            ..params
+        };
         let requested = request(client, &environment.data, &params).await?;
         operation = Some(await_approval(client, requested, &options.cancel).await?);
     }
-    workflow::execute(environment, scenario, options, progress, Some(client), operation).await
+    workflow::execute(
+        environment,
+        scenario,
+        options,
+        progress,
+        Some(client),
+        operation,
+    )
+    .await
 }
 
 /// Runs the pending drill operation `name` and submits its evidence. The caller holds the drill lock.
@@ -48,18 +59,34 @@ pub async fn execute(
     progress: &dyn Fn(&str),
 ) -> Result<Report, Failure> {
     let operation = client.operation(name).await?;
-    let params =
-        operation.spec.parse::<Drill>().filter(|_| operation.status.state == OperationState::Pending);
+    let params = operation
+        .spec
+        .parse::<Drill>()
+        .filter(|_| operation.status.state == OperationState::Pending);
     let params = params.ok_or_else(|| Failure::usage(format!("{name} is not a pending drill")))?;
     let (scenario, load, duration) = Scenario::from_params(&params)?;
     let environment = match scenario.environment(client, data, None).await {
         Ok(environment) => environment,
         Err(failure) => {
-            return workflow::roll_back(client, data, name, failure.message()).await.and(Err(failure));
+            return workflow::roll_back(client, data, name, failure.message())
+                .await
+                .and(Err(failure));
         }
     };
-    let options = Options { load, duration, ..Options::new(data, &environment.application, cancel) };
-    workflow::execute(&environment, &scenario, &options, progress, Some(client), Some(operation)).await
+    let options = Options {
+        load,
+        duration,
+        ..Options::new(data, &environment.application, cancel)
+    };
+    workflow::execute(
+        &environment,
+        &scenario,
+        &options,
+        progress,
+        Some(client),
+        Some(operation),
+    )
+    .await
 }
 
 /// Requests a drill, or reuses an identical request that awaits approval.
@@ -73,7 +100,9 @@ async fn request(client: &Client, data: &Path, params: &Drill) -> Result<Operati
             {
                 workflow::roll_back(client, data, operation.name(), INTERRUPTED).await?;
             }
-            (Some(other), OperationState::Awaiting) if other == *params => awaiting = Some(operation),
+            (Some(other), OperationState::Awaiting) if other == *params => {
+                awaiting = Some(operation)
+            }
             _ => {}
         }
     }
@@ -89,7 +118,12 @@ async fn await_approval(
     cancel: &CancellationToken,
 ) -> Result<Operation, Failure> {
     let name = operation.metadata.name.clone();
-    let Some(expires_at) = operation.status.approval.as_ref().map(|approval| approval.expires_at) else {
+    let Some(expires_at) = operation
+        .status
+        .approval
+        .as_ref()
+        .map(|approval| approval.expires_at)
+    else {
         return Ok(operation);
     };
     eprintln!(
@@ -97,10 +131,19 @@ async fn await_approval(
     );
     while operation.status.state == OperationState::Awaiting {
         if Timestamp::now() >= expires_at {
-            return Err(Failure::rejected(format!("{name} was not approved in time; no fault was injected")));
+            return Err(Failure::rejected(format!(
+                "{name} was not approved in time; no fault was injected"
+            )));
         }
-        if cancel.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_none() {
-            client.request(Method::POST, &format!("/v1/operations/{name}/cancel")).send().await?;
+        if cancel
+            .run_until_cancelled(sleep(POLL_INTERVAL))
+            .await
+            .is_none()
+        {
+            client
+                .request(Method::POST, &format!("/v1/operations/{name}/cancel"))
+                .send()
+                .await?;
             return Err(Failure::rejected(cancelled_early().message()));
         }
         operation = client.operation(&name).await?;
@@ -108,6 +151,10 @@ async fn await_approval(
     if operation.status.state == OperationState::Pending {
         return Ok(operation);
     }
-    let reason = operation.status.events.last().map_or("it has finished", |event| &event.reason);
+    let reason = operation
+        .status
+        .events
+        .last()
+        .map_or("it has finished", |event| &event.reason);
     Err(Failure::rejected(format!("{name} cannot start: {reason}")))
 }

@@ -67,7 +67,9 @@ pub(crate) fn by_unit(
         Line::Ended(ended) if ended.key.starts_with(run) => scan.ended(ended, fault),
         Line::Header(_) | Line::Sent(_) | Line::Ended(_) => {}
     })?;
-    let Scan { mut units, gaps, .. } = scan;
+    let Scan {
+        mut units, gaps, ..
+    } = scan;
     for (unit, gap) in gaps.last() {
         units.entry(unit).or_default().record_gap(gap, fault);
     }
@@ -103,7 +105,11 @@ impl UnitOutage {
         if ended.outcome.is_failure() {
             let via_lost_dc = ended.gateway.is_some() && ended.gateway == fault.dc;
             let in_flight = via_lost_dc && ended.sent_us <= fault.dead_us;
-            *(if in_flight { &mut self.failed_in_flight } else { &mut self.failed_otherwise }) += 1;
+            *(if in_flight {
+                &mut self.failed_in_flight
+            } else {
+                &mut self.failed_otherwise
+            }) += 1;
         }
     }
 
@@ -145,18 +151,31 @@ mod tests {
     }
 
     fn fault() -> Fault {
-        Fault { dc: DcId::new("dead").ok(), injected_us: 1_000_000, dead_us: 1_050_000, healed_us: 9_000_000 }
+        Fault {
+            dc: DcId::new("dead").ok(),
+            injected_us: 1_000_000,
+            dead_us: 1_050_000,
+            healed_us: 9_000_000,
+        }
     }
 
     #[test]
     fn outage_is_longest_gap_during_fault() {
-        let reset = || Outcome::Unknown { reason: "reset".into() };
+        let reset = || Outcome::Unknown {
+            reason: "reset".into(),
+        };
         let fault = fault();
         let mut scan = Scan::default();
         scan.writes.insert("r-1".into());
         let mut record = |dc, times, outcome, write| {
             let key = String::from(if write { "r-1" } else { "r-2" });
-            scan.ended(Ended { key, ..ended(dc, times, outcome) }, &fault);
+            scan.ended(
+                Ended {
+                    key,
+                    ..ended(dc, times, outcome)
+                },
+                &fault,
+            );
         };
         record("alive", (0, 100), acknowledged(), true);
         record("alive", (0, 150), reset(), true);
@@ -177,7 +196,14 @@ mod tests {
         assert!((outage.outage_ms - 5_400.0).abs() < 0.1, "{outage:?}");
         assert!((outage.outage_start_ms - 2_500.0).abs() < 0.1, "{outage:?}");
         assert!((outage.recovery_gap_ms - 300.0).abs() < 0.1, "{outage:?}");
-        assert_eq!((outage.failed_in_flight, outage.failed_otherwise, outage.acknowledged), (1, 3, 2));
+        assert_eq!(
+            (
+                outage.failed_in_flight,
+                outage.failed_otherwise,
+                outage.acknowledged
+            ),
+            (1, 3, 2)
+        );
     }
 
     #[test]
@@ -187,15 +213,33 @@ mod tests {
         let journal = JournalWriter::open(&path, "r", 1).unwrap();
         let sent = |unit: &str, attempt: u32, at_ms: u64| {
             let request = serde_json::Value::Null;
-            let (key, unit, at) = (format!("r-{unit}"), UnitId::new(unit).unwrap(), Timestamp::UNIX_EPOCH);
+            let (key, unit, at) = (
+                format!("r-{unit}"),
+                UnitId::new(unit).unwrap(),
+                Timestamp::UNIX_EPOCH,
+            );
             let at_us = at_ms * 1000;
-            journal.write(&Line::Sent(Sent { key, attempt, request, write: true, unit, at, at_us })).unwrap();
+            journal
+                .write(&Line::Sent(Sent {
+                    key,
+                    attempt,
+                    request,
+                    write: true,
+                    unit,
+                    at,
+                    at_us,
+                }))
+                .unwrap();
         };
         let acknowledge = |unit: &str, at_ms: u64| {
             sent(unit, 1, at_ms);
             let outcome = acknowledged();
             let (key, unit) = (format!("r-{unit}"), UnitId::new(unit).unwrap());
-            let ended = Ended { key, unit, ..ended("alive", (at_ms, at_ms), outcome) };
+            let ended = Ended {
+                key,
+                unit,
+                ..ended("alive", (at_ms, at_ms), outcome)
+            };
             journal.write(&Line::Ended(ended)).unwrap();
         };
         acknowledge("unit-1", 900);
@@ -208,6 +252,9 @@ mod tests {
         let outage_ms = |unit: &str| units[&UnitId::new(unit).unwrap()].outage_ms;
         assert!((outage_ms("unit-1") - 5_100.0).abs() < 0.1, "{units:?}");
         assert!((outage_ms("unit-2") - 3_000.0).abs() < 0.1, "{units:?}");
-        assert!((outage_ms("unit-3") - 4_000.0).abs() < 0.1, "no write was ever acknowledged: {units:?}");
+        assert!(
+            (outage_ms("unit-3") - 4_000.0).abs() < 0.1,
+            "no write was ever acknowledged: {units:?}"
+        );
     }
 }

@@ -97,24 +97,36 @@ struct Entry {
 impl Plan {
     /// Reads and validates a plan file.
     pub fn read(path: &Path) -> Result<Self, Failure> {
-        Self::parse(&std::fs::read_to_string(path).map_err(Failure::file("read", path))?).map_err(|error| {
-            Failure::usage(format!("{}: {error}", path.display()))
-                .hint("`dujiang drill plan --help` shows an example")
-        })
+        Self::parse(&std::fs::read_to_string(path).map_err(Failure::file("read", path))?).map_err(
+            |error| {
+                Failure::usage(format!("{}: {error}", path.display()))
+                    .hint("`dujiang drill plan --help` shows an example")
+            },
+        )
     }
 
     fn parse(text: &str) -> Result<Self, String> {
-        let PlanFile { name, load, steps } = serde_saphyr::from_str(text).map_err(|e| e.to_string())?;
+        let PlanFile { name, load, steps } =
+            serde_saphyr::from_str(text).map_err(|e| e.to_string())?;
         if !(1..=STEPS_MAX).contains(&steps.len()) {
-            return Err(format!("a plan must have 1 to {STEPS_MAX} steps, not {}", steps.len()));
+            return Err(format!(
+                "a plan must have 1 to {STEPS_MAX} steps, not {}",
+                steps.len()
+            ));
         }
         if load.rate == 0 {
             return Err("load.rate: must be at least 1".to_owned());
         }
-        let steps = (1_u32..)
-            .zip(steps)
-            .map(|(number, entry)| entry.into_step().map_err(|error| format!("step {number}: {error}")));
-        Ok(Self { name, load, steps: steps.collect::<Result<_, _>>()? })
+        let steps = (1_u32..).zip(steps).map(|(number, entry)| {
+            entry
+                .into_step()
+                .map_err(|error| format!("step {number}: {error}"))
+        });
+        Ok(Self {
+            name,
+            load,
+            steps: steps.collect::<Result<_, _>>()?,
+        })
     }
 
     /// Runs the steps in order, and skips the rest after a failure or cancellation. The caller holds the drill lock.
@@ -127,14 +139,32 @@ impl Plan {
     ) -> Vec<StepResult> {
         let mut results: Vec<StepResult> = Vec::new();
         for step in &self.steps {
-            let mut result =
-                StepResult { step: step.to_string(), outcome: "skipped", reason: None, evidence: None };
+            let mut result = StepResult {
+                step: step.to_string(),
+                outcome: "skipped",
+                reason: None,
+                evidence: None,
+            };
             if !cancel.is_cancelled() && results.iter().all(StepResult::passed) {
-                progress(&format!("step {} of {}: {step}", results.len() + 1, self.steps.len()));
-                match self.run_step(step, client, data, cancel, progress, &mut result.evidence).await {
-                    Ok(within_limits) => result.outcome = if within_limits { "passed" } else { "over limit" },
+                progress(&format!(
+                    "step {} of {}: {step}",
+                    results.len() + 1,
+                    self.steps.len()
+                ));
+                match self
+                    .run_step(step, client, data, cancel, progress, &mut result.evidence)
+                    .await
+                {
+                    Ok(within_limits) => {
+                        result.outcome = if within_limits {
+                            "passed"
+                        } else {
+                            "over limit"
+                        }
+                    }
                     Err(failure) => {
-                        (result.outcome, result.reason) = ("failed", Some(failure.message().to_owned()));
+                        (result.outcome, result.reason) =
+                            ("failed", Some(failure.message().to_owned()));
                     }
                 }
             }
@@ -155,7 +185,9 @@ impl Plan {
     ) -> Result<bool, Failure> {
         match step {
             Step::Pause(duration) => {
-                cancel.run_until_cancelled(tokio::time::sleep(*duration)).await;
+                cancel
+                    .run_until_cancelled(tokio::time::sleep(*duration))
+                    .await;
                 Ok(true)
             }
             Step::Readiness(mode) => {
@@ -164,7 +196,9 @@ impl Plan {
                     ..Default::default()
                 };
                 // The agent finishes and removes a test promotion that is in progress.
-                let report = cancel.run_until_cancelled(readiness::run(client, data, &scope, progress)).await;
+                let report = cancel
+                    .run_until_cancelled(readiness::run(client, data, &scope, progress))
+                    .await;
                 let report = report.ok_or_else(|| Failure::failed(CANCELLED))??;
                 *evidence = report.evidence;
                 report
@@ -179,7 +213,8 @@ impl Plan {
                     duration: *duration,
                     ..Options::new(data, &environment.application, cancel)
                 };
-                let report = request_and_run(client, &environment, scenario, &options, progress).await?;
+                let report =
+                    request_and_run(client, &environment, scenario, &options, progress).await?;
                 evidence.clone_from(&report.evidence);
                 if report.passed() {
                     Ok(report.is_within_limits())
@@ -198,18 +233,30 @@ impl Entry {
         let mut steps = Vec::from_iter(self.readiness.map(Step::Readiness));
         steps.extend(take_duration(&mut self.pause)?.map(Step::Pause));
         if let Some(dc) = self.dc_loss {
-            steps.push(Step::Drill(Scenario::DcLoss(dc), take_duration(&mut self.outage)?));
+            steps.push(Step::Drill(
+                Scenario::DcLoss(dc),
+                take_duration(&mut self.outage)?,
+            ));
         }
         if let Some(region) = self.region_loss {
-            let (lag, approver) =
-                (take_duration(&mut self.lag)?.unwrap_or(Scenario::LAG), self.approver.take());
+            let (lag, approver) = (
+                take_duration(&mut self.lag)?.unwrap_or(Scenario::LAG),
+                self.approver.take(),
+            );
             steps.push(Step::Drill(
-                Scenario::RegionLoss { region, lag, approver },
+                Scenario::RegionLoss {
+                    region,
+                    lag,
+                    approver,
+                },
                 take_duration(&mut self.outage)?,
             ));
         }
         if let Some(unit) = self.primary_crash {
-            steps.push(Step::Drill(Scenario::PrimaryCrash(unit), take_duration(&mut self.watch)?));
+            steps.push(Step::Drill(
+                Scenario::PrimaryCrash(unit),
+                take_duration(&mut self.watch)?,
+            ));
         }
         if let Some(unit) = self.moves {
             match self.count.take().unwrap_or(Scenario::MOVES) {
@@ -232,14 +279,18 @@ impl Entry {
             .into_iter()
             .flatten()
             .next()
-            .map_or(Ok(step), |field| Err(format!("`{field}` does not apply to this step; remove it")))
+            .map_or(Ok(step), |field| {
+                Err(format!("`{field}` does not apply to this step; remove it"))
+            })
     }
 }
 
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Readiness(ReadinessMode::TestPromotion) => f.write_str("readiness with test promotion"),
+            Self::Readiness(ReadinessMode::TestPromotion) => {
+                f.write_str("readiness with test promotion")
+            }
             Self::Readiness(ReadinessMode::SkipTestPromotion) => {
                 f.write_str("readiness without test promotion")
             }
@@ -259,7 +310,10 @@ mod tests {
             {primary-crash: unit-2}, {readiness: test-promotion}, {region-loss: chengdu, lag: 2s, approver: li.pem}]";
         let plan = Plan::parse(text).unwrap();
         assert_eq!(
-            plan.steps.iter().map(ToString::to_string).collect::<Vec<_>>(),
+            plan.steps
+                .iter()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>(),
             [
                 "loss of chengdu-1",
                 "pause of 5s",
@@ -272,7 +326,10 @@ mod tests {
         assert_eq!((plan.load.rate, plan.load.seed), (50, 1));
         assert_eq!(
             plan.steps[0],
-            Step::Drill(Scenario::DcLoss("chengdu-1".parse().unwrap()), Some(Duration::from_secs(20)))
+            Step::Drill(
+                Scenario::DcLoss("chengdu-1".parse().unwrap()),
+                Some(Duration::from_secs(20))
+            )
         );
         let region = Scenario::RegionLoss {
             region: "chengdu".parse().unwrap(),
@@ -291,9 +348,15 @@ mod tests {
             ("{dc-loss: a, moves: unit-1}", "exactly one of"),
             ("{dc-loss: a, count: 3}", "`count` does not apply"),
             ("{dc-loss: a, lag: 3s}", "`lag` does not apply"),
-            ("{readiness: test-promotion, outage: 3s}", "`outage` does not apply"),
+            (
+                "{readiness: test-promotion, outage: 3s}",
+                "`outage` does not apply",
+            ),
             ("{readiness: maybe}", "maybe"),
-            ("{dc-loss: a}, {pause: soon}", "step 2: \"soon\" is not a duration"),
+            (
+                "{dc-loss: a}, {pause: soon}",
+                "step 2: \"soon\" is not a duration",
+            ),
             ("{moves: unit-1, count: 0}", "count: must be at least 1"),
             ("{explode: a}", "explode"),
             ("{dc-loss: NOT A NAME}", "name"),

@@ -146,5 +146,10 @@ pub struct SmokeResult {
 /// A measurement that counts something and has no limit.
 #[expect(clippy::cast_precision_loss, reason = "counts are far below 2^52")]
 pub fn count(name: impl Into<String>, value: u64, unit: &str) -> Measurement {
-    Measurement { name: name.into(), value: value as f64, unit: unit.to_owned(), limit: None }
+    Measurement {
+        name: name.into(),
+        value: value as f64,
+        unit: unit.to_owned(),
+        limit: None,
+    }
 }

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dujiang_api::readiness::{
-    Aspect, Check, FailoverReadiness, Findings, PreflightRequest, PreflightStatus, PromotionStats, Readiness,
-    TestPromotion,
+    Aspect, Check, FailoverReadiness, Findings, PreflightRequest, PreflightStatus, PromotionStats,
+    Readiness, TestPromotion,
 };
 use dujiang_api::{DcId, UnitId};
 use dujiang_client::Client;
@@ -59,11 +59,27 @@ impl Candidate {
         };
         let seconds = |ms: u64| format!("{}.{} s", ms / 1000, ms % 1000 / 100);
         let times = |stats: &PromotionStats| {
-            (format!("{} MiB in {}", stats.bytes >> 20, seconds(stats.copied_ms)), seconds(stats.promoted_ms))
+            (
+                format!("{} MiB in {}", stats.bytes >> 20, seconds(stats.copied_ms)),
+                seconds(stats.promoted_ms),
+            )
         };
         let (copy, promotion) = self.promotion().map(times).unwrap_or_default();
-        [unit.to_string(), dc.to_string(), state.to_owned(), copy, promotion, self.failed_checks()]
-            .map(|cell| if cell.is_empty() { "-".to_owned() } else { cell })
+        [
+            unit.to_string(),
+            dc.to_string(),
+            state.to_owned(),
+            copy,
+            promotion,
+            self.failed_checks(),
+        ]
+        .map(|cell| {
+            if cell.is_empty() {
+                "-".to_owned()
+            } else {
+                cell
+            }
+        })
     }
 
     fn promotion(&self) -> Option<&PromotionStats> {
@@ -75,7 +91,10 @@ impl Candidate {
 
     fn failed_checks(&self) -> String {
         let failed = self.readiness.checks.iter().filter(|check| !check.passed);
-        failed.map(|check| format!("{}: {}", check.aspect, check.detail)).collect::<Vec<_>>().join("; ")
+        failed
+            .map(|check| format!("{}: {}", check.aspect, check.detail))
+            .collect::<Vec<_>>()
+            .join("; ")
     }
 }
 
@@ -104,7 +123,10 @@ pub async fn run(
 ) -> Result<ReadinessReport, Failure> {
     let started_at = Timestamp::now();
     let list = async || {
-        client.get::<Readiness>("/v1/readiness").await.map(|readiness| readiness.candidates.into_iter())
+        client
+            .get::<Readiness>("/v1/readiness")
+            .await
+            .map(|readiness| readiness.candidates.into_iter())
     };
     let in_scope = |replica: &FailoverReadiness| {
         (scope.units.is_empty() || scope.units.contains(&replica.unit))
@@ -113,7 +135,9 @@ pub async fn run(
     let mut candidates = Vec::new();
     for FailoverReadiness { unit, dc, .. } in list().await?.filter(in_scope) {
         // Refresh, because the previous checks may have taken minutes.
-        let Some(mut readiness) = list().await?.find(|replica| replica.unit == unit && replica.dc == dc)
+        let Some(mut readiness) = list()
+            .await?
+            .find(|replica| replica.unit == unit && replica.dc == dc)
         else {
             continue;
         };
@@ -121,20 +145,34 @@ pub async fn run(
         if !readiness.home {
             match preflight(client, &readiness, !scope.skip_test_promotion, progress).await {
                 Ok(result) => {
-                    readiness.checks.push(check_certificates(&result.certificates, Timestamp::now()));
-                    readiness.checks.extend(result.test_promotion.as_ref().map(check_test_promotion));
+                    readiness
+                        .checks
+                        .push(check_certificates(&result.certificates, Timestamp::now()));
+                    readiness
+                        .checks
+                        .extend(result.test_promotion.as_ref().map(check_test_promotion));
                     findings = Some(result);
                 }
                 Err(failure) => {
                     let detail = format!("not checked: {}", failure.message());
-                    readiness.checks.push(Check { aspect: Aspect::Certificates, passed: false, detail });
+                    readiness.checks.push(Check {
+                        aspect: Aspect::Certificates,
+                        passed: false,
+                        detail,
+                    });
                 }
             }
         }
-        candidates.push(Candidate { ready: !readiness.home && readiness.is_ready(), readiness, findings });
+        candidates.push(Candidate {
+            ready: !readiness.home && readiness.is_ready(),
+            readiness,
+            findings,
+        });
     }
     if candidates.is_empty() {
-        return Err(not_found("a replica of the selected units in the selected data centers"));
+        return Err(not_found(
+            "a replica of the selected units in the selected data centers",
+        ));
     }
     progress("submitting the evidence");
     let report = evidence_report(started_at, scope, &candidates);
@@ -156,34 +194,69 @@ async fn preflight(
     progress: &dyn Fn(&str),
 ) -> Result<Findings, Failure> {
     // An unreachable agent would never receive the request.
-    if let Some(check) =
-        replica.checks.iter().find(|check| check.aspect == Aspect::DataCenter && !check.passed)
+    if let Some(check) = replica
+        .checks
+        .iter()
+        .find(|check| check.aspect == Aspect::DataCenter && !check.passed)
     {
         return Err(Failure::failed(&check.detail));
     }
-    let request = PreflightRequest { unit: replica.unit.clone(), dc: replica.dc.clone(), test_promotion };
+    let request = PreflightRequest {
+        unit: replica.unit.clone(),
+        dc: replica.dc.clone(),
+        test_promotion,
+    };
     let PreflightStatus { id, .. } = client.post("/v1/preflight-checks", &request).await?;
     let deadline = Instant::now() + PREFLIGHT_TIMEOUT;
     while Instant::now() < deadline {
-        match client.get_opt(&format!("/v1/preflight-checks/{id}")).await? {
-            None => return Err(Failure::failed("the agent did not start the check, or was restarted")),
-            Some(PreflightStatus { findings: Some(findings), .. }) => return Ok(findings),
-            Some(status) => progress(&format!("{} in {}: {}", replica.unit, replica.dc, status.progress)),
+        match client
+            .get_opt(&format!("/v1/preflight-checks/{id}"))
+            .await?
+        {
+            None => {
+                return Err(Failure::failed(
+                    "the agent did not start the check, or was restarted",
+                ));
+            }
+            Some(PreflightStatus {
+                findings: Some(findings),
+                ..
+            }) => return Ok(findings),
+            Some(status) => progress(&format!(
+                "{} in {}: {}",
+                replica.unit, replica.dc, status.progress
+            )),
         }
         sleep(POLL_INTERVAL).await;
     }
-    Err(Failure::failed(format!("timed out after {} s", PREFLIGHT_TIMEOUT.as_secs())))
+    Err(Failure::failed(format!(
+        "timed out after {} s",
+        PREFLIGHT_TIMEOUT.as_secs()
+    )))
 }
 
 fn evidence_report(started_at: Timestamp, scope: &Scope, candidates: &[Candidate]) -> Report {
-    let standbys: Vec<_> = candidates.iter().filter(|candidate| !candidate.readiness.home).collect();
-    let (ready, total) = (standbys.iter().filter(|candidate| candidate.ready).count(), standbys.len());
+    let standbys: Vec<_> = candidates
+        .iter()
+        .filter(|candidate| !candidate.readiness.home)
+        .collect();
+    let (ready, total) = (
+        standbys.iter().filter(|candidate| candidate.ready).count(),
+        standbys.len(),
+    );
     let subject = format!("readiness of {total} failover candidates");
     let conclusion = format!("{ready} of {total} failover candidates are ready");
-    let mut report =
-        evidence::new_report(evidence::new_id(started_at), subject, ready == total, conclusion, started_at);
+    let mut report = evidence::new_report(
+        evidence::new_id(started_at),
+        subject,
+        ready == total,
+        conclusion,
+        started_at,
+    );
     for candidate in standbys {
-        let FailoverReadiness { unit, dc, checks, .. } = &candidate.readiness;
+        let FailoverReadiness {
+            unit, dc, checks, ..
+        } = &candidate.readiness;
         report.rules.extend(checks.iter().map(|check| Verdict {
             name: format!("{unit} in {dc}: {}", check.aspect),
             holds: Some(check.passed),
@@ -191,18 +264,25 @@ fn evidence_report(started_at: Timestamp, scope: &Scope, candidates: &[Candidate
             detail: check.detail.clone(),
         }));
         if let Some(stats) = candidate.promotion() {
-            let times =
-                [("copy", stats.copied_ms), ("startup", stats.started_ms), ("promotion", stats.promoted_ms)];
-            report
-                .measurements
-                .extend(times.map(|(phase, ms)| count(format!("{unit} in {dc}: {phase} time"), ms, "ms")));
+            let times = [
+                ("copy", stats.copied_ms),
+                ("startup", stats.started_ms),
+                ("promotion", stats.promoted_ms),
+            ];
+            report.measurements.extend(
+                times.map(|(phase, ms)| count(format!("{unit} in {dc}: {phase} time"), ms, "ms")),
+            );
         }
         if !candidate.ready {
-            report.remarks.push(format!("{unit} in {dc}: {}", candidate.failed_checks()));
+            report
+                .remarks
+                .push(format!("{unit} in {dc}: {}", candidate.failed_checks()));
         }
     }
     if scope.skip_test_promotion {
-        report.remarks.push("test promotions were skipped on request".to_owned());
+        report
+            .remarks
+            .push("test promotions were skipped on request".to_owned());
     }
     report
 }
@@ -237,23 +317,47 @@ mod tests {
             certificates: Vec::new(),
             test_promotion: Some(TestPromotion::Promoted(stats)),
         });
-        Candidate { readiness, ready, findings }
+        Candidate {
+            readiness,
+            ready,
+            findings,
+        }
     }
 
     #[test]
     fn reports_unready_candidate_with_reason() {
-        let all = [candidate("a", None), candidate("b", Some(true)), candidate("c", Some(false))];
+        let all = [
+            candidate("a", None),
+            candidate("b", Some(true)),
+            candidate("c", Some(false)),
+        ];
         let rows = all.each_ref().map(Candidate::row);
         assert_eq!(rows[0], ["unit-1", "a", "primary", "-", "-", "-"]);
-        assert_eq!(rows[1], ["unit-1", "b", "ready", "50 MiB in 2.1 s", "0.4 s", "-"]);
-        assert_eq!(rows[2], ["unit-1", "c", "not ready", "-", "-", "replica: detail"]);
+        assert_eq!(
+            rows[1],
+            ["unit-1", "b", "ready", "50 MiB in 2.1 s", "0.4 s", "-"]
+        );
+        assert_eq!(
+            rows[2],
+            ["unit-1", "c", "not ready", "-", "-", "replica: detail"]
+        );
         let report = evidence_report(Timestamp::UNIX_EPOCH, &Scope::default(), &all);
         assert_eq!(
             (report.outcome, report.conclusion.as_str()),
             (Outcome::Failed, "1 of 2 failover candidates are ready")
         );
-        assert_eq!((report.rules.len(), report.measurements.len(), report.remarks.len()), (2, 3, 1));
+        assert_eq!(
+            (
+                report.rules.len(),
+                report.measurements.len(),
+                report.remarks.len()
+            ),
+            (2, 3, 1)
+        );
         let report = evidence_report(Timestamp::UNIX_EPOCH, &Scope::default(), &all[..2]);
-        assert_eq!((report.outcome, report.remarks.len()), (Outcome::Succeeded, 0));
+        assert_eq!(
+            (report.outcome, report.remarks.len()),
+            (Outcome::Succeeded, 0)
+        );
     }
 }

@@ -82,11 +82,17 @@ impl Recorder {
 
     /// Uploads the final status.
     pub(crate) async fn flush(&self) {
-        let Some(status) = self.status.borrow().clone() else { return };
+        let Some(status) = self.status.borrow().clone() else {
+            return;
+        };
         let deadline = Instant::now() + FLUSH_TIMEOUT;
         while let Err(failure) = self.put(&status).await {
             if !failure.is_unreachable() || Instant::now() >= deadline {
-                return eprintln!("cannot record the result of {}: {}", self.name, failure.message());
+                return eprintln!(
+                    "cannot record the result of {}: {}",
+                    self.name,
+                    failure.message()
+                );
             }
             sleep(SYNC_INTERVAL).await;
         }
@@ -103,6 +109,11 @@ impl Recorder {
                 .map(|(_, c)| c)
                 .collect();
         }
-        Ok(self.client.request(Method::PUT, &path).body(&status).json().await?)
+        Ok(self
+            .client
+            .request(Method::PUT, &path)
+            .body(&status)
+            .json()
+            .await?)
     }
 }

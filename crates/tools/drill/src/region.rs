@@ -44,9 +44,18 @@ pub(crate) async fn partition(
         .hint("`dujiang drill dc-loss` loses none"));
     }
     let (mut lost, mut survivors) = (Vec::new(), Vec::new());
-    for dc in context.client.resources::<DataCenterSpec>().list(None).await? {
-        if dc.spec.region == *region { &mut lost } else { &mut survivors }
-            .extend(DcId::new(dc.metadata.name));
+    for dc in context
+        .client
+        .resources::<DataCenterSpec>()
+        .list(None)
+        .await?
+    {
+        if dc.spec.region == *region {
+            &mut lost
+        } else {
+            &mut survivors
+        }
+        .extend(DcId::new(dc.metadata.name));
     }
     if lost.is_empty() {
         return Err(not_found(format_args!("region {region}")));
@@ -55,12 +64,17 @@ pub(crate) async fn partition(
         return Err(Failure::usage(format!("{region} is the only region")));
     }
     let members = manifest.members();
-    let (total, inside) = (members.len(), members.keys().filter(|dc| lost.contains(dc)).count());
+    let (total, inside) = (
+        members.len(),
+        members.keys().filter(|dc| lost.contains(dc)).count(),
+    );
     if inside > 0 && 2 * inside >= total {
         return Err(Failure::rejected(format!(
             "etcd would lose its quorum: {inside} of {total} members are in {region}"
         ))
-        .hint("add a witness to the manifest; without one, recovery needs `dujiang store recover`"));
+        .hint(
+            "add a witness to the manifest; without one, recovery needs `dujiang store recover`",
+        ));
     }
     Ok((lost, survivors))
 }
@@ -76,14 +90,22 @@ pub(crate) async fn run(
     let (data, cancel) = (&context.environment.data, &context.options.cancel);
     let approver = approver.map(|file| connect(data, Some(file))).transpose()?;
     let (lost, survivors) = partition(context, region).await?;
-    let affected: Vec<_> =
-        before.units.keys().filter(|name| lost.contains(&before.units[*name].unit.status.home)).collect();
+    let affected: Vec<_> = before
+        .units
+        .keys()
+        .filter(|name| lost.contains(&before.units[*name].unit.status.home))
+        .collect();
 
     (context.progress)("stalling replication to the surviving data centers");
     let mut freezes = Vec::new();
-    for (dc, unit) in survivors.iter().flat_map(|dc| affected.iter().map(move |unit| (dc, unit))) {
+    for (dc, unit) in survivors
+        .iter()
+        .flat_map(|dc| affected.iter().map(move |unit| (dc, unit)))
+    {
         let freeze = processes::replica(data, dc, unit).and_then(Freeze::inject);
-        freezes.push(freeze.map_err(|e| Failure::because(format!("cannot freeze {unit} in {dc}"), &e))?);
+        freezes.push(
+            freeze.map_err(|e| Failure::because(format!("cannot freeze {unit} in {dc}"), &e))?,
+        );
     }
     let still_synchronous = |status: &Status| {
         let name = affected.iter().find(|name| {
@@ -92,9 +114,14 @@ pub(crate) async fn run(
         })?;
         Some(format!("{name} still has a frozen replica in its sync set"))
     };
-    let stalled = cancel.run_until_cancelled(context.wait_for(WAIT_TIMEOUT, still_synchronous)).await;
+    let stalled = cancel
+        .run_until_cancelled(context.wait_for(WAIT_TIMEOUT, still_synchronous))
+        .await;
     context.tolerate(stalled.ok_or_else(cancelled_early)?);
-    cancel.run_until_cancelled(sleep(lag)).await.ok_or_else(cancelled_early)?;
+    cancel
+        .run_until_cancelled(sleep(lag))
+        .await
+        .ok_or_else(cancelled_early)?;
     let injected_at = context.power_off(operation, lost)?;
     drop(freezes);
     context.notify_workload(WorkloadRequest::AfterFault).await?;
@@ -102,8 +129,9 @@ pub(crate) async fn run(
     for name in &affected {
         context.report.losses.entry((*name).clone()).or_default();
     }
-    let serving =
-        cancel.run_until_cancelled(recover(context, &affected, &survivors, approver.as_ref())).await;
+    let serving = cancel
+        .run_until_cancelled(recover(context, &affected, &survivors, approver.as_ref()))
+        .await;
     let serving = serving.and_then(|result| context.tolerate(result));
     context.report.serving_after_s = serving.map(|()| injected_at.elapsed().as_secs_f64());
     // Only writes from here on show that the survivors serve.
@@ -121,21 +149,44 @@ async fn recover(
     approver: Option<&Client>,
 ) -> Result<(), Failure> {
     let not_blocked = |status: &Status| {
-        let name = affected.iter().find(|name| !status.units[**name].waiting.starts_with("nothing-lost"))?;
+        let name = affected
+            .iter()
+            .find(|name| !status.units[**name].waiting.starts_with("nothing-lost"))?;
         Some(format!("{name}: {}", status.units[*name].waiting))
     };
     let status = context.wait_for(WAIT_TIMEOUT, not_blocked).await?;
     for &name in affected {
         let view = &status.units[name];
-        let position =
-            |dc| view.replicas.get(dc).filter(|replica| replica.reporting)?.report.as_ref()?.position;
-        let candidate = survivors.iter().filter_map(|dc| Some((position(dc)?, dc))).max();
-        let (_, to) = candidate.ok_or_else(|| Failure::failed(format!("no replica of {name} survived")))?;
-        let promotion =
-            submit_approved(context, &ForcePromote { unit: name.clone(), to: to.clone() }, approver).await?;
+        let position = |dc| {
+            view.replicas
+                .get(dc)
+                .filter(|replica| replica.reporting)?
+                .report
+                .as_ref()?
+                .position
+        };
+        let candidate = survivors
+            .iter()
+            .filter_map(|dc| Some((position(dc)?, dc)))
+            .max();
+        let (_, to) =
+            candidate.ok_or_else(|| Failure::failed(format!("no replica of {name} survived")))?;
+        let promotion = submit_approved(
+            context,
+            &ForcePromote {
+                unit: name.clone(),
+                to: to.clone(),
+            },
+            approver,
+        )
+        .await?;
         let loss = context.report.losses.entry(name.clone()).or_default();
         loss.blocked_by.clone_from(&view.waiting);
-        if let Some(data_loss) = promotion.status.approval.and_then(|approval| approval.data_loss) {
+        if let Some(data_loss) = promotion
+            .status
+            .approval
+            .and_then(|approval| approval.data_loss)
+        {
             (loss.estimate, loss.unreported_ms) = (data_loss.lag, data_loss.unreported_ms);
         }
     }
@@ -175,16 +226,26 @@ async fn submit_approved(
     };
     let name = operation.metadata.name.clone();
     if let Some(approver) = approver {
-        operation = approver.request(Method::POST, &format!("/v1/operations/{name}/approve")).json().await?;
+        operation = approver
+            .request(Method::POST, &format!("/v1/operations/{name}/approve"))
+            .json()
+            .await?;
     }
     let deadline = Instant::now() + APPROVAL_TIMEOUT;
     while operation.status.state == OperationState::Awaiting && Instant::now() < deadline {
-        (context.progress)(&format!("another operator must approve: dujiang approve {name}"));
+        (context.progress)(&format!(
+            "another operator must approve: dujiang approve {name}"
+        ));
         sleep(POLL_INTERVAL).await;
         operation = context.client.operation(&name).await?;
     }
-    if matches!(operation.status.state, OperationState::Awaiting | OperationState::Failed) {
-        return Err(Failure::failed(format!("{name} failed or was not approved")));
+    if matches!(
+        operation.status.state,
+        OperationState::Awaiting | OperationState::Failed
+    ) {
+        return Err(Failure::failed(format!(
+            "{name} failed or was not approved"
+        )));
     }
     context.report.approved_operations.push(name);
     Ok(operation)
@@ -196,7 +257,9 @@ pub(crate) async fn measure(context: &mut DrillContext<'_>) -> Result<BTreeSet<S
     let report = &mut context.report;
     report.writes_without_region = Some(units.values().map(|unit| unit.acknowledged).sum());
     if report.writes_without_region == Some(0) && !context.options.cancel.is_cancelled() {
-        report.failures.push("no write was acknowledged without the region".to_owned());
+        report
+            .failures
+            .push("no write was acknowledged without the region".to_owned());
     }
     let mut keys = BTreeSet::new();
     for (name, view) in context.client.status().await?.units {
@@ -208,8 +271,11 @@ pub(crate) async fn measure(context: &mut DrillContext<'_>) -> Result<BTreeSet<S
         if let Some(loss) = report.losses.get_mut(&name) {
             loss.home_after = Some(view.unit.status.home);
             loss.lost = losses.lost.len() as u64;
-            loss.acknowledged =
-                losses.lost.iter().filter(|lost| lost.acknowledged == Acknowledged::Yes).count() as u64;
+            loss.acknowledged = losses
+                .lost
+                .iter()
+                .filter(|lost| lost.acknowledged == Acknowledged::Yes)
+                .count() as u64;
             report.failures.extend(losses.unknown);
         }
         keys.extend(losses.lost.into_iter().filter_map(|lost| lost.record.key));

@@ -15,7 +15,8 @@ use dujiang_devcluster::Failure;
 use dujiang_pki::{Bundle, READ_ONLY_DATABASE_ROLE, SigningRequest, read_token_file};
 
 use crate::environment::{
-    Credentials, Environment, Gateway, ReplicaEndpoint, SUBJECT, Secret, UnitEndpoints, not_found, resolve,
+    Credentials, Environment, Gateway, ReplicaEndpoint, SUBJECT, Secret, UnitEndpoints, not_found,
+    resolve,
 };
 
 impl Environment {
@@ -26,11 +27,21 @@ impl Environment {
         let (name, spec) = (application.name(), &application.spec);
         let failed = |error| Failure::because("cannot create the database certificate", &error);
         let key = SigningRequest::new().map_err(failed)?;
-        let request = DatabaseCredentialsRequest { request: key.pem().to_owned() };
-        let DatabaseCredentials { certificate, ca_certificate, passwords } =
-            client.post(&format!("/v1/applications/{name}/database-credentials"), &request).await?;
-        let dir =
-            tempfile::tempdir().map_err(|e| Failure::because("cannot create a temporary directory", &e))?;
+        let request = DatabaseCredentialsRequest {
+            request: key.pem().to_owned(),
+        };
+        let DatabaseCredentials {
+            certificate,
+            ca_certificate,
+            passwords,
+        } = client
+            .post(
+                &format!("/v1/applications/{name}/database-credentials"),
+                &request,
+            )
+            .await?;
+        let dir = tempfile::tempdir()
+            .map_err(|e| Failure::because("cannot create a temporary directory", &e))?;
         let (ca_file, identity) = (dir.path().join("ca.pem"), dir.path().join("database.pem"));
         std::fs::write(&ca_file, &ca_certificate).map_err(Failure::file("write", &ca_file))?;
         Bundle::from_response(&key, certificate, ca_certificate)
@@ -43,37 +54,57 @@ impl Environment {
             let local = hosts
                 .iter()
                 .filter(|it| it.spec.dc.as_str() == dc.name() && it.status.phase.accepts_clients());
-            gateways.extend(
-                local
-                    .map(|it| Gateway { dc: it.spec.dc.clone(), url: it.spec.gateway_url(&dc.spec.gateway) }),
-            );
+            gateways.extend(local.map(|it| Gateway {
+                dc: it.spec.dc.clone(),
+                url: it.spec.gateway_url(&dc.spec.gateway),
+            }));
         }
-        let addresses: BTreeMap<_, _> = hosts.iter().map(|host| (host.name(), host.spec.address)).collect();
+        let addresses: BTreeMap<_, _> = hosts
+            .iter()
+            .map(|host| (host.name(), host.spec.address))
+            .collect();
         let endpoints = |unit: Unit| {
             let (id, password) = passwords.get_key_value(&UnitId::new(unit.name()).ok()?)?;
-            let replicas = unit.status.placement.into_iter().filter_map(|(dc, placement)| {
-                let replica = ReplicaEndpoint {
-                    host: addresses.get(placement.host.as_str())?.to_string(),
-                    port: placement.port,
-                    database: name.to_owned(),
-                    user: READ_ONLY_DATABASE_ROLE.to_owned(),
-                    password: Secret(password.0.clone()),
-                    certificate: identity.clone(),
-                };
-                Some((dc, replica))
-            });
+            let replicas = unit
+                .status
+                .placement
+                .into_iter()
+                .filter_map(|(dc, placement)| {
+                    let replica = ReplicaEndpoint {
+                        host: addresses.get(placement.host.as_str())?.to_string(),
+                        port: placement.port,
+                        database: name.to_owned(),
+                        user: READ_ONLY_DATABASE_ROLE.to_owned(),
+                        password: Secret(password.0.clone()),
+                        certificate: identity.clone(),
+                    };
+                    Some((dc, replica))
+                });
             let slots = Some(unit.spec.slots).filter(|slots| !slots.is_empty())?;
-            Some((id.clone(), UnitEndpoints { slots, replicas: replicas.collect() }))
+            Some((
+                id.clone(),
+                UnitEndpoints {
+                    slots,
+                    replicas: replicas.collect(),
+                },
+            ))
         };
         let cli = std::env::current_exe().unwrap_or_default();
-        let token_file =
-            spec.auth.as_ref().and_then(|auth| auth.drill_token_file.as_ref()).map(PathBuf::from);
+        let token_file = spec
+            .auth
+            .as_ref()
+            .and_then(|auth| auth.drill_token_file.as_ref())
+            .map(PathBuf::from);
         Ok(Self {
             application: name.to_owned(),
             command: resolve(&cli, &spec.command),
             cli,
             data: data.to_owned(),
-            credentials: Credentials { ca_file, token: None, token_file },
+            credentials: Credentials {
+                ca_file,
+                token: None,
+                token_file,
+            },
             gateways,
             units: client
                 .resources::<UnitSpec>()
@@ -97,12 +128,17 @@ impl Environment {
     /// Adds the access token that a workload needs: from the OIDC provider's token file, or else issued by the platform.
     pub async fn with_token(mut self, client: &Client) -> Result<Self, Failure> {
         let token = if let Some(file) = &self.credentials.token_file {
-            read_token_file(file).map_err(|e| Failure::because("cannot read auth.drill_token_file", &e))?
+            read_token_file(file)
+                .map_err(|e| Failure::because("cannot read auth.drill_token_file", &e))?
         } else {
             let path = format!("/v1/applications/{}/tokens", self.application);
-            let issued = client.post::<AppToken>(&path, &self.hooks.token.request(SUBJECT)).await;
+            let issued = client
+                .post::<AppToken>(&path, &self.hooks.token.request(SUBJECT))
+                .await;
             let hint = "with an OIDC provider, set auth.drill_token_file to a file with its token";
-            issued.map_err(|error| Failure::from(error).hint(hint))?.access_token
+            issued
+                .map_err(|error| Failure::from(error).hint(hint))?
+                .access_token
         };
         self.credentials.token = Some(Secret(token));
         Ok(self)
@@ -110,13 +146,22 @@ impl Environment {
 }
 
 async fn find_application(client: &Client, name: Option<&str>) -> Result<Application, Failure> {
-    let mut all = client.resources::<ApplicationSpec>().list(None).await?.into_iter();
+    let mut all = client
+        .resources::<ApplicationSpec>()
+        .list(None)
+        .await?
+        .into_iter();
     match name {
-        Some(name) => {
-            all.find(|it| it.name() == name).ok_or_else(|| not_found(format_args!("application {name}")))
-        }
+        Some(name) => all
+            .find(|it| it.name() == name)
+            .ok_or_else(|| not_found(format_args!("application {name}"))),
         None => all
-            .find(|it| it.spec.hooks.as_ref().is_some_and(|hooks| !hooks.workload.is_empty()))
+            .find(|it| {
+                it.spec
+                    .hooks
+                    .as_ref()
+                    .is_some_and(|hooks| !hooks.workload.is_empty())
+            })
             .ok_or_else(|| Failure::usage("no application declares hooks.workload")),
     }
 }

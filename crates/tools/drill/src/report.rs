@@ -106,24 +106,38 @@ impl Report {
 
     /// The result in one sentence.
     pub fn conclusion(&self) -> String {
-        let data = match (self.verification.violation_count, self.verification.writes.lost) {
+        let data = match (
+            self.verification.violation_count,
+            self.verification.writes.lost,
+        ) {
             (0, 0) => "nothing lost or duplicated".to_owned(),
             (0, lost) => {
-                format!("{lost} acknowledged writes lost, all listed in loss manifests; nothing duplicated")
+                format!(
+                    "{lost} acknowledged writes lost, all listed in loss manifests; nothing duplicated"
+                )
             }
             (violations, _) => return format!("{violations} invariant violations"),
         };
-        let exceeded = self.measurements().iter().filter(|measurement| !measurement.is_within()).count();
+        let exceeded = self
+            .measurements()
+            .iter()
+            .filter(|measurement| !measurement.is_within())
+            .count();
         match (self.failures.first(), exceeded) {
             (Some(failure), _) => format!("{data}; {failure}"),
             (None, 0) => format!("{data}; fully recovered with all measurements within limits"),
-            (None, _) => format!("{data}; fully recovered with {exceeded} measurements over their limits"),
+            (None, _) => {
+                format!("{data}; fully recovered with {exceeded} measurements over their limits")
+            }
         }
     }
 
     /// The worst client impact, followed by the conclusion.
     pub(crate) fn summary(&self) -> String {
-        let worst = self.units.iter().max_by(|a, b| a.1.outage_ms.total_cmp(&b.1.outage_ms));
+        let worst = self
+            .units
+            .iter()
+            .max_by(|a, b| a.1.outage_ms.total_cmp(&b.1.outage_ms));
         let outage = worst.map(|(unit, outage)| {
             format!(
                 "longest outage {:.1} s in {unit} (timing profile {}); ",
@@ -131,17 +145,31 @@ impl Report {
                 self.timing
             )
         });
-        let hold = self.median_hold_ms.map(|ms| format!("median hold {ms:.1} ms; "));
+        let hold = self
+            .median_hold_ms
+            .map(|ms| format!("median hold {ms:.1} ms; "));
         outage.or(hold).unwrap_or_default() + &self.conclusion()
     }
 
     /// All measurements with their limits, as recorded in the evidence.
     pub fn measurements(&self) -> Vec<Measurement> {
-        let ms = |name, value, limit| Measurement { name, value, unit: "ms".to_owned(), limit };
-        let failed = |name: String, value| Measurement { limit: Some(0.0), ..count(name, value, "requests") };
+        let ms = |name, value, limit| Measurement {
+            name,
+            value,
+            unit: "ms".to_owned(),
+            limit,
+        };
+        let failed = |name: String, value| Measurement {
+            limit: Some(0.0),
+            ..count(name, value, "requests")
+        };
         let mut all = Vec::new();
         for (unit, outage) in &self.units {
-            all.push(ms(format!("{unit}: longest write gap"), outage.outage_ms, self.limit_ms));
+            all.push(ms(
+                format!("{unit}: longest write gap"),
+                outage.outage_ms,
+                self.limit_ms,
+            ));
             if !outage.affected {
                 all.push(failed(
                     format!("{unit}: failed requests of an unaffected unit"),
@@ -150,24 +178,60 @@ impl Report {
             }
         }
         if let Some(median) = self.median_hold_ms {
-            all.push(ms("median of the longest holds".to_owned(), median, self.limit_ms));
-            let requests = self.moves.iter().map(|outcome| outcome.failed_requests).sum();
+            all.push(ms(
+                "median of the longest holds".to_owned(),
+                median,
+                self.limit_ms,
+            ));
+            let requests = self
+                .moves
+                .iter()
+                .map(|outcome| outcome.failed_requests)
+                .sum();
             all.push(failed("failed requests during moves".to_owned(), requests));
         }
-        for (number, MoveOutcome { from, to, longest_hold_ms, .. }) in (1_u32..).zip(&self.moves) {
-            all.push(ms(format!("longest hold of move {number}, {from} to {to}"), *longest_hold_ms, None));
+        for (
+            number,
+            MoveOutcome {
+                from,
+                to,
+                longest_hold_ms,
+                ..
+            },
+        ) in (1_u32..).zip(&self.moves)
+        {
+            all.push(ms(
+                format!("longest hold of move {number}, {from} to {to}"),
+                *longest_hold_ms,
+                None,
+            ));
         }
         for (unit, loss) in &self.losses {
             if let Some(lag) = loss.estimate {
                 let name = format!("{unit}: estimated data loss");
-                all.extend([count(&name, lag.bytes, "bytes"), count(&name, lag.lag_ms, "ms")]);
-                all.extend(lag.transactions.map(|value| count(name, value, "transactions")));
+                all.extend([
+                    count(&name, lag.bytes, "bytes"),
+                    count(&name, lag.lag_ms, "ms"),
+                ]);
+                all.extend(
+                    lag.transactions
+                        .map(|value| count(name, value, "transactions")),
+                );
             }
-            all.push(count(format!("{unit}: actual data loss"), loss.lost, "records"));
-            all.push(count(format!("{unit}: lost after acknowledgment"), loss.acknowledged, "records"));
+            all.push(count(
+                format!("{unit}: actual data loss"),
+                loss.lost,
+                "records",
+            ));
+            all.push(count(
+                format!("{unit}: lost after acknowledgment"),
+                loss.acknowledged,
+                "records",
+            ));
         }
         all.extend(
-            self.writes_without_region.map(|value| count("acknowledged without the region", value, "writes")),
+            self.writes_without_region
+                .map(|value| count("acknowledged without the region", value, "writes")),
         );
         for (name, seconds) in [
             ("time until all units served", self.serving_after_s),

@@ -41,15 +41,22 @@ fn apply(queue: &mut Queue, event: &Event) -> Result<(), dujiang_client::Error> 
         "snapshot" => {
             queue.clear();
             let documents = event.json::<ResourceList>()?.items;
-            operations.extend(documents.into_iter().filter_map(|document| document.typed().ok()));
+            operations.extend(
+                documents
+                    .into_iter()
+                    .filter_map(|document| document.typed().ok()),
+            );
         }
         "put" => operations.extend(event.json::<Operation>().ok()),
         "delete" => drop(queue.remove(&event.json::<Deleted>()?.name)),
         _ => {}
     }
-    let drills = operations
-        .into_iter()
-        .filter(|operation| operation.spec.parse::<Drill>().is_some_and(|drill| !drill.attended));
+    let drills = operations.into_iter().filter(|operation| {
+        operation
+            .spec
+            .parse::<Drill>()
+            .is_some_and(|drill| !drill.attended)
+    });
     queue.extend(drills.map(|operation| (operation.metadata.name, operation.status.state)));
     queue.retain(|_, state| matches!(state, OperationState::Pending | OperationState::Running));
     Ok(())
@@ -59,9 +66,13 @@ async fn process(client: &Client, data: &Path, queue: &Mutex<Queue>) -> Infallib
     let mut last_started = String::new();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let Some((name, state)) = lock(queue).clone().pop_first() else { continue };
+        let Some((name, state)) = lock(queue).clone().pop_first() else {
+            continue;
+        };
         // A drill started on the command line holds the lock.
-        let Ok(drill_lock) = DrillLock::acquire(data) else { continue };
+        let Ok(drill_lock) = DrillLock::acquire(data) else {
+            continue;
+        };
         if state == OperationState::Pending && name != last_started {
             drop(drill_lock);
             tracing::info!(operation = name, "starting a drill");

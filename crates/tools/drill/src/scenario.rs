@@ -53,7 +53,11 @@ pub struct LoadSpec {
 impl Default for LoadSpec {
     /// A load that leaves spare capacity on two CPUs, even in a debug build.
     fn default() -> Self {
-        Self { rate: 20, keys: 60, seed: 1 }
+        Self {
+            rate: 20,
+            keys: 60,
+            seed: 1,
+        }
     }
 }
 
@@ -121,10 +125,19 @@ impl Scenario {
             Self::RegionLoss { .. } => return None,
         };
         let seconds = u32::try_from(self.duration(options.duration).as_secs()).unwrap_or(u32::MAX);
-        Some(Drill { kind, object, moves, seconds, rate: options.load.rate, attended: false })
+        Some(Drill {
+            kind,
+            object,
+            moves,
+            seconds,
+            rate: options.load.rate,
+            attended: false,
+        })
     }
 
-    pub(crate) fn from_params(params: &Drill) -> Result<(Self, LoadSpec, Option<Duration>), Failure> {
+    pub(crate) fn from_params(
+        params: &Drill,
+    ) -> Result<(Self, LoadSpec, Option<Duration>), Failure> {
         let scenario = match (&params.kind, params.moves) {
             (DrillTarget::DataCenter, _) => DcId::new(&params.object).map(Self::DcLoss),
             (DrillTarget::Unit, None) => UnitId::new(&params.object).map(Self::PrimaryCrash),
@@ -132,13 +145,18 @@ impl Scenario {
                 UnitId::new(&params.object).map(|unit| Self::Moves(unit, count))
             }
         };
-        let scenario = scenario.map_err(|error| Failure::usage(format!("{}: {error}", params.object)))?;
+        let scenario =
+            scenario.map_err(|error| Failure::usage(format!("{}: {error}", params.object)))?;
         let load = LoadSpec {
             rate: params.rate,
             keys: params.rate.clamp(KEYS_MIN, KEYS_MAX),
             ..LoadSpec::default()
         };
-        Ok((scenario, load, Some(Duration::from_secs(params.seconds.into()))))
+        Ok((
+            scenario,
+            load,
+            Some(Duration::from_secs(params.seconds.into())),
+        ))
     }
 }
 
@@ -175,8 +193,12 @@ mod tests {
         ] {
             let (scenario, load, duration) = Scenario::from_params(&params).unwrap();
             assert_eq!(load.keys, 40);
-            let options =
-                Options { load, duration, journal: PathBuf::new(), cancel: CancellationToken::new() };
+            let options = Options {
+                load,
+                duration,
+                journal: PathBuf::new(),
+                cancel: CancellationToken::new(),
+            };
             assert_eq!(scenario.to_params(&options), Some(params));
         }
         assert!(Scenario::from_params(&drill(DrillTarget::Unit, "NO NAME", None)).is_err());

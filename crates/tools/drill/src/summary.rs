@@ -79,14 +79,20 @@ impl Default for LatencyHistogram {
 impl LatencyHistogram {
     /// Records one latency, clamped to a day.
     pub fn record(&mut self, latency: Duration) {
-        self.0.saturating_record(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX));
+        self.0
+            .saturating_record(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX));
     }
 
     /// The percentiles; zero if nothing was recorded.
     pub fn percentiles(&self) -> Latency {
-        let [p50_ms, p99_ms, max_ms] = [0.5, 0.99, 1.0]
-            .map(|quantile| milliseconds(Duration::from_micros(self.0.value_at_quantile(quantile))));
-        Latency { p50_ms, p99_ms, max_ms }
+        let [p50_ms, p99_ms, max_ms] = [0.5, 0.99, 1.0].map(|quantile| {
+            milliseconds(Duration::from_micros(self.0.value_at_quantile(quantile)))
+        });
+        Latency {
+            p50_ms,
+            p99_ms,
+            max_ms,
+        }
     }
 }
 
@@ -108,11 +114,25 @@ impl Summary {
     pub fn rows(&self) -> impl Iterator<Item = Vec<String>> {
         let units = self.units.iter().map(|(name, unit)| (name.as_str(), unit));
         units.chain([("total", &self.total)]).map(|(name, unit)| {
-            let counts = [unit.acknowledged, unit.rejected, unit.unknown, unit.failed_requests]
-                .map(|count| count.to_string());
-            let times = [unit.latency.p50_ms, unit.latency.p99_ms, unit.latency.max_ms, unit.longest_gap_ms]
-                .map(|ms| format!("{ms:.1}"));
-            [name.to_owned()].into_iter().chain(counts).chain(times).collect()
+            let counts = [
+                unit.acknowledged,
+                unit.rejected,
+                unit.unknown,
+                unit.failed_requests,
+            ]
+            .map(|count| count.to_string());
+            let times = [
+                unit.latency.p50_ms,
+                unit.latency.p99_ms,
+                unit.latency.max_ms,
+                unit.longest_gap_ms,
+            ]
+            .map(|ms| format!("{ms:.1}"));
+            [name.to_owned()]
+                .into_iter()
+                .chain(counts)
+                .chain(times)
+                .collect()
         })
     }
 }
@@ -154,12 +174,17 @@ struct Scan {
 
 impl Scan {
     fn new(run: &str) -> Self {
-        Self { run: run.to_owned(), ..Self::default() }
+        Self {
+            run: run.to_owned(),
+            ..Self::default()
+        }
     }
 
     /// Measured operations have keys of the form `RUN-NUMBER`.
     fn is_measured(&self, key: &str) -> bool {
-        let rest = key.strip_prefix(&self.run).and_then(|rest| rest.strip_prefix('-'));
+        let rest = key
+            .strip_prefix(&self.run)
+            .and_then(|rest| rest.strip_prefix('-'));
         rest.is_some_and(|rest| rest.bytes().all(|b| b.is_ascii_digit()))
     }
 
@@ -179,18 +204,22 @@ impl Scan {
                 self.gaps.sent(scope, sent.attempt, sent.at_us);
             }
         }
-        self.operations.entry(sent.key).or_insert_with(|| PendingOperation {
-            unit: sent.unit,
-            first_sent_us: sent.at_us,
-            write,
-            uncertain: false,
-            last: None,
-        });
+        self.operations
+            .entry(sent.key)
+            .or_insert_with(|| PendingOperation {
+                unit: sent.unit,
+                first_sent_us: sent.at_us,
+                write,
+                uncertain: false,
+                last: None,
+            });
     }
 
     fn ended(&mut self, ended: Ended) {
         self.last_us = self.last_us.max(ended.at_us);
-        let Some(operation) = self.operations.get_mut(&ended.key) else { return };
+        let Some(operation) = self.operations.get_mut(&ended.key) else {
+            return;
+        };
         let is_write = operation.write && matches!(ended.outcome, Outcome::Acknowledged(_));
         let unit = self.units.entry(ended.unit.clone()).or_default();
         for (scope, accumulator) in [(None, &mut self.total), (Some(ended.unit.clone()), unit)] {
@@ -205,7 +234,10 @@ impl Scan {
 
     fn summary(mut self) -> Summary {
         for operation in self.operations.into_values() {
-            for accumulator in [&mut self.total, self.units.entry(operation.unit.clone()).or_default()] {
+            for accumulator in [
+                &mut self.total,
+                self.units.entry(operation.unit.clone()).or_default(),
+            ] {
                 accumulator.operation(&operation);
             }
         }
@@ -233,11 +265,16 @@ impl Scan {
 
 impl Accumulator {
     fn attempt(&mut self, ended: &Ended) {
-        self.summary.skipped_gateways += u64::try_from(ended.skipped_gateways.len()).unwrap_or_default();
+        self.summary.skipped_gateways +=
+            u64::try_from(ended.skipped_gateways.len()).unwrap_or_default();
         if ended.outcome.is_failure() {
             self.summary.failed_requests += 1;
             if let Some(dc) = &ended.gateway {
-                *self.summary.failed_requests_via.entry(dc.clone()).or_default() += 1;
+                *self
+                    .summary
+                    .failed_requests_via
+                    .entry(dc.clone())
+                    .or_default() += 1;
             }
         }
     }
@@ -257,7 +294,9 @@ impl Accumulator {
                 self.summary.acknowledged += 1;
                 Some(*at_us)
             }
-            Some((at_us, Outcome::Rejected { code, transient })) if !(operation.uncertain && *transient) => {
+            Some((at_us, Outcome::Rejected { code, transient }))
+                if !(operation.uncertain && *transient) =>
+            {
                 self.summary.rejected += 1;
                 *self.summary.rejections.entry(code.clone()).or_default() += 1;
                 Some(*at_us)
@@ -268,14 +307,21 @@ impl Accumulator {
             }
         };
         if let Some(at_us) = ended_us {
-            self.latency.record(Duration::from_micros(at_us.saturating_sub(operation.first_sent_us)));
+            self.latency.record(Duration::from_micros(
+                at_us.saturating_sub(operation.first_sent_us),
+            ));
         }
     }
 
     fn finish(self, start_us: u64) -> UnitSummary {
-        let longest_gap_at_s =
-            (self.summary.longest_gap_at_s - Duration::from_micros(start_us).as_secs_f64()).max(0.0);
-        UnitSummary { latency: self.latency.percentiles(), longest_gap_at_s, ..self.summary }
+        let longest_gap_at_s = (self.summary.longest_gap_at_s
+            - Duration::from_micros(start_us).as_secs_f64())
+        .max(0.0);
+        UnitSummary {
+            latency: self.latency.percentiles(),
+            longest_gap_at_s,
+            ..self.summary
+        }
     }
 }
 
@@ -308,9 +354,21 @@ mod tests {
         write(&mut scan, "r-4", 1, (3_020_000, 3_030_000), moved());
         let summary = scan.summary();
         let total = &summary.total;
-        assert_eq!((total.operations, total.acknowledged, total.rejected, total.unknown), (5, 2, 2, 1));
+        assert_eq!(
+            (
+                total.operations,
+                total.acknowledged,
+                total.rejected,
+                total.unknown
+            ),
+            (5, 2, 2, 1)
+        );
         assert_eq!(total.failed_requests, 4);
-        assert!((total.longest_gap_ms - 2000.0).abs() < 1.0, "{}", total.longest_gap_ms);
+        assert!(
+            (total.longest_gap_ms - 2000.0).abs() < 1.0,
+            "{}",
+            total.longest_gap_ms
+        );
         assert!((total.longest_gap_at_s - 0.01).abs() < 0.001);
         assert!((total.latency.max_ms - 1990.0).abs() < 1.0);
         assert!((summary.seconds - 2.04).abs() < 0.001);
@@ -321,11 +379,26 @@ mod tests {
     fn open_gap_ends_with_load() {
         let mut scan = Scan::new("r");
         write(&mut scan, "r-0", 1, (1_000_000, 1_010_000), acknowledged());
-        for (key, attempt, sent_us) in [("r-1", 1, 2_000_000), ("r-2", 1, 6_010_000), ("r-2", 2, 9_000_000)] {
-            write(&mut scan, key, attempt, (sent_us, sent_us), Outcome::Unknown { reason: "reset".into() });
+        for (key, attempt, sent_us) in [
+            ("r-1", 1, 2_000_000),
+            ("r-2", 1, 6_010_000),
+            ("r-2", 2, 9_000_000),
+        ] {
+            write(
+                &mut scan,
+                key,
+                attempt,
+                (sent_us, sent_us),
+                Outcome::Unknown {
+                    reason: "reset".into(),
+                },
+            );
         }
         let summary = scan.summary();
-        for unit in [&summary.total, &summary.units[&UnitId::new("unit-1").unwrap()]] {
+        for unit in [
+            &summary.total,
+            &summary.units[&UnitId::new("unit-1").unwrap()],
+        ] {
             assert!((unit.longest_gap_ms - 5000.0).abs() < 1.0, "{unit:?}");
             assert!((unit.longest_gap_at_s - 0.01).abs() < 0.001, "{unit:?}");
         }

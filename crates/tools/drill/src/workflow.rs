@@ -63,10 +63,17 @@ pub async fn check(
     lost: BTreeSet<String>,
 ) -> Result<Findings, Failure> {
     let mut checker = Hook::start(environment, "checker", &environment.hooks.checker)?;
-    let mut findings: Findings =
-        checker.call(&CheckRequest { environment: environment.clone(), journal, lost }).await?;
+    let mut findings: Findings = checker
+        .call(&CheckRequest {
+            environment: environment.clone(),
+            journal,
+            lost,
+        })
+        .await?;
     violations::record(&findings.violations);
-    findings.violation_count = findings.violation_count.max(findings.violations.len() as u64);
+    findings.violation_count = findings
+        .violation_count
+        .max(findings.violations.len() as u64);
     Ok(findings)
 }
 
@@ -80,8 +87,9 @@ pub(crate) async fn execute(
     operation: Option<Operation>,
 ) -> Result<Report, Failure> {
     let started_at = Timestamp::now();
-    let recorder =
-        client.zip(operation.as_ref()).map(|(client, operation)| Recorder::new(client, operation.name()));
+    let recorder = client
+        .zip(operation.as_ref())
+        .map(|(client, operation)| Recorder::new(client, operation.name()));
     let mut operation = operation.unwrap_or_else(|| {
         let spec = OperationSpec {
             kind: Drill::TYPE.to_owned(),
@@ -103,16 +111,27 @@ pub(crate) async fn execute(
         environment,
         options,
         duration: scenario.duration(options.duration),
-        client: client.cloned().map_or_else(|| connect(&environment.data, None), Ok)?,
+        client: client
+            .cloned()
+            .map_or_else(|| connect(&environment.data, None), Ok)?,
         progress,
         recorder: recorder.as_ref(),
         run: journal::new_run(),
         workload: None,
         power_failure: None,
         fault: Fault::default(),
-        report: Report { subject: scenario.to_string(), ..Report::default() },
+        report: Report {
+            subject: scenario.to_string(),
+            ..Report::default()
+        },
     };
-    let mut driver = DrillDriver { context, scenario, evidence_client: client, started_at, verified: false };
+    let mut driver = DrillDriver {
+        context,
+        scenario,
+        evidence_client: client,
+        started_at,
+        verified: false,
+    };
     let steps = Box::pin(drive(STEPS, &mut driver, &mut operation));
     let result = if let Some(recorder) = &recorder {
         let result = tokio::select! {
@@ -147,14 +166,23 @@ impl Driver for DrillDriver<'_> {
         Timestamp::now()
     }
 
-    async fn run(&mut self, step: &Step<DrillStep>, operation: &mut Operation) -> Result<Progress, Failure> {
+    async fn run(
+        &mut self,
+        step: &Step<DrillStep>,
+        operation: &mut Operation,
+    ) -> Result<Progress, Failure> {
         let cancel = &self.context.options.cancel;
         if let Some(recorder) = self.context.recorder {
-            cancel.run_until_cancelled(recorder.wait_while_paused()).await;
+            cancel
+                .run_until_cancelled(recorder.wait_while_paused())
+                .await;
         }
         match step.id {
             DrillStep::Prepare => {
-                cancel.run_until_cancelled(self.prepare(operation)).await.ok_or_else(cancelled_early)??;
+                cancel
+                    .run_until_cancelled(self.prepare(operation))
+                    .await
+                    .ok_or_else(cancelled_early)??;
             }
             DrillStep::Inject => self.inject(operation).await?,
             DrillStep::Recover => self.recover(operation).await,
@@ -186,7 +214,9 @@ impl DrillDriver<'_> {
         let context = &mut self.context;
         let (environment, load) = (context.environment, context.options.load);
         match self.scenario {
-            Scenario::DcLoss(dc) if !environment.gateways.iter().any(|gateway| gateway.dc == *dc) => {
+            Scenario::DcLoss(dc)
+                if !environment.gateways.iter().any(|gateway| gateway.dc == *dc) =>
+            {
                 return Err(not_found(format_args!("data center {dc}")));
             }
             Scenario::PrimaryCrash(unit) | Scenario::Moves(unit, _)
@@ -200,13 +230,24 @@ impl DrillDriver<'_> {
             Scenario::RegionLoss { region, .. } => drop(region::partition(context, region).await?),
             _ => {}
         }
-        context.event(operation, "preparing", "waiting until the platform is healthy");
-        let healthy = context.wait_for(WAIT_TIMEOUT, |status| Goal::Healthy.unmet(status)).await;
+        context.event(
+            operation,
+            "preparing",
+            "waiting until the platform is healthy",
+        );
+        let healthy = context
+            .wait_for(WAIT_TIMEOUT, |status| Goal::Healthy.unmet(status))
+            .await;
         healthy.map_err(|e| {
-            Failure::because("the platform is not ready for a drill", &e).hint("see `dujiang status`")
+            Failure::because("the platform is not ready for a drill", &e)
+                .hint("see `dujiang status`")
         })?;
         (context.progress)("starting the workload");
-        context.workload = Some(Hook::start(environment, "workload", &environment.hooks.workload)?);
+        context.workload = Some(Hook::start(
+            environment,
+            "workload",
+            &environment.hooks.workload,
+        )?);
         let spec = WorkloadSpec {
             environment: environment.clone(),
             journal: context.options.journal.clone(),
@@ -216,8 +257,14 @@ impl DrillDriver<'_> {
             seed: load.seed,
             lossy: matches!(self.scenario, Scenario::RegionLoss { .. }),
         };
-        context.notify_workload(WorkloadRequest::Start(Box::new(spec))).await?;
-        context.event(operation, "loading", &format!("{} operations per second", load.rate));
+        context
+            .notify_workload(WorkloadRequest::Start(Box::new(spec)))
+            .await?;
+        context.event(
+            operation,
+            "loading",
+            &format!("{} operations per second", load.rate),
+        );
         sleep(WARM_UP).await;
         Ok(())
     }
@@ -226,18 +273,38 @@ impl DrillDriver<'_> {
         let context = &mut self.context;
         let cancel = &context.options.cancel;
         let before = context.client.status().await?;
-        context.report.timing =
-            before.units.values().map(|view| view.unit.status.timing).max().unwrap_or_default();
+        context.report.timing = before
+            .units
+            .values()
+            .map(|view| view.unit.status.timing)
+            .max()
+            .unwrap_or_default();
         cancel
             .run_until_cancelled(context.notify_workload(WorkloadRequest::BeforeFault))
             .await
             .ok_or_else(cancelled_early)??;
         match self.scenario {
             Scenario::DcLoss(dc) => crash::dc_loss(context, operation, &before, dc).await,
-            Scenario::PrimaryCrash(unit) => crash::primary_crash(context, operation, &before, unit).await,
-            Scenario::Moves(unit, count) => moves::run(context, operation, &before, unit, *count).await,
-            Scenario::RegionLoss { region, lag, approver } => {
-                region::run(context, operation, &before, region, *lag, approver.as_deref()).await
+            Scenario::PrimaryCrash(unit) => {
+                crash::primary_crash(context, operation, &before, unit).await
+            }
+            Scenario::Moves(unit, count) => {
+                moves::run(context, operation, &before, unit, *count).await
+            }
+            Scenario::RegionLoss {
+                region,
+                lag,
+                approver,
+            } => {
+                region::run(
+                    context,
+                    operation,
+                    &before,
+                    region,
+                    *lag,
+                    approver.as_deref(),
+                )
+                .await
             }
         }
     }
@@ -255,11 +322,17 @@ impl DrillDriver<'_> {
         if context.power_failure.take().is_some() {
             context.event(operation, "healing", "power is restored");
         }
-        let healthy = context.wait_for(RECOVERY_TIMEOUT, |status| Goal::Healthy.unmet(status)).await;
+        let healthy = context
+            .wait_for(RECOVERY_TIMEOUT, |status| Goal::Healthy.unmet(status))
+            .await;
         if context.tolerate(healthy).is_some() {
             let seconds = healed_at.elapsed().as_secs_f64();
             context.report.healthy_after_s = Some(seconds);
-            context.event(operation, "healthy", &format!("all replicas rejoined after {seconds:.1} s"));
+            context.event(
+                operation,
+                "healthy",
+                &format!("all replicas rejoined after {seconds:.1} s"),
+            );
         }
     }
 
@@ -278,7 +351,10 @@ impl DrillDriver<'_> {
         context.report.load.not_started = workload.not_started;
         context.report.failures.extend(workload.violations);
         if context.report.load.total.acknowledged == 0 {
-            context.report.failures.push("the workload journaled no acknowledged operation".to_owned());
+            context
+                .report
+                .failures
+                .push("the workload journaled no acknowledged operation".to_owned());
         }
         let mut lost = BTreeSet::new();
         match self.scenario {
@@ -298,15 +374,25 @@ impl DrillDriver<'_> {
         let context = &mut self.context;
         if let Some(client) = self.evidence_client {
             (context.progress)("submitting the evidence");
-            let unit = if let Scenario::Moves(unit, _) = self.scenario { Some(unit) } else { None };
-            let page = evidence::submit_drill(client, context, operation.name(), self.started_at, unit).await;
-            context.report.evidence =
-                context.tolerate(page.map_err(|e| Failure::because("cannot submit the evidence", &e)));
+            let unit = if let Scenario::Moves(unit, _) = self.scenario {
+                Some(unit)
+            } else {
+                None
+            };
+            let page =
+                evidence::submit_drill(client, context, operation.name(), self.started_at, unit)
+                    .await;
+            context.report.evidence = context
+                .tolerate(page.map_err(|e| Failure::because("cannot submit the evidence", &e)));
         }
         let report = &context.report;
         if !report.passed() {
             return Err(Failure::failed(
-                report.problems().next().cloned().unwrap_or_else(|| report.conclusion()),
+                report
+                    .problems()
+                    .next()
+                    .cloned()
+                    .unwrap_or_else(|| report.conclusion()),
             ));
         }
         context.event(operation, "done", &report.summary());
@@ -315,10 +401,23 @@ impl DrillDriver<'_> {
 }
 
 /// Heals the fault of a drill that no process is running, and fails its operation. The caller holds the drill lock.
-pub(crate) async fn roll_back(client: &Client, data: &Path, name: &str, reason: &str) -> Result<(), Failure> {
+pub(crate) async fn roll_back(
+    client: &Client,
+    data: &Path,
+    name: &str,
+    reason: &str,
+) -> Result<(), Failure> {
     let mut operation = client.operation(name).await?;
     operation.status.abort = Some(reason.to_owned());
-    drive(STEPS, &mut Rollback { recorder: Recorder::new(client, name), data }, &mut operation).await
+    drive(
+        STEPS,
+        &mut Rollback {
+            recorder: Recorder::new(client, name),
+            data,
+        },
+        &mut operation,
+    )
+    .await
 }
 
 struct Rollback<'a> {
@@ -339,9 +438,16 @@ impl Driver for Rollback<'_> {
     }
 
     /// Restores power for any step, because the recorded step can lag behind the actual one.
-    async fn undo(&mut self, _: &Step<DrillStep>, operation: &mut Operation) -> Result<(), Failure> {
-        if let Some(Ok((Scenario::DcLoss(dc), ..))) =
-            operation.spec.parse::<Drill>().as_ref().map(Scenario::from_params)
+    async fn undo(
+        &mut self,
+        _: &Step<DrillStep>,
+        operation: &mut Operation,
+    ) -> Result<(), Failure> {
+        if let Some(Ok((Scenario::DcLoss(dc), ..))) = operation
+            .spec
+            .parse::<Drill>()
+            .as_ref()
+            .map(Scenario::from_params)
             && faults::is_local(self.data)
         {
             faults::set_power(self.data, &dc, true)

@@ -29,7 +29,10 @@ pub struct WriteGaps<K> {
 
 impl<K> Default for WriteGaps<K> {
     fn default() -> Self {
-        Self { since_us: BTreeMap::new(), load_ended_us: 0 }
+        Self {
+            since_us: BTreeMap::new(),
+            load_ended_us: 0,
+        }
     }
 }
 
@@ -49,14 +52,22 @@ impl<K: Ord> WriteGaps<K> {
         let from_us = *since_us;
         // Concurrent tasks may journal responses slightly out of order.
         *since_us = from_us.max(at_us);
-        WriteGap { from_us, until_us: *since_us }
+        WriteGap {
+            from_us,
+            until_us: *since_us,
+        }
     }
 
     /// The gaps that were still open when the load ended.
     pub fn last(self) -> impl Iterator<Item = (K, WriteGap)> {
         let ended_us = self.load_ended_us;
-        let gap = move |from_us: u64| WriteGap { from_us, until_us: ended_us.max(from_us) };
-        self.since_us.into_iter().map(move |(key, from_us)| (key, gap(from_us)))
+        let gap = move |from_us: u64| WriteGap {
+            from_us,
+            until_us: ended_us.max(from_us),
+        };
+        self.since_us
+            .into_iter()
+            .map(move |(key, from_us)| (key, gap(from_us)))
     }
 }
 
@@ -69,13 +80,35 @@ mod tests {
         let mut gaps = WriteGaps::default();
         gaps.sent("a", 1, 10);
         gaps.sent("b", 1, 20);
-        assert_eq!(gaps.acknowledged("a", 15), WriteGap { from_us: 10, until_us: 15 });
-        assert_eq!(gaps.acknowledged("a", 40), WriteGap { from_us: 15, until_us: 40 });
-        assert_eq!(gaps.acknowledged("a", 39), WriteGap { from_us: 40, until_us: 40 }, "out of order");
+        assert_eq!(
+            gaps.acknowledged("a", 15),
+            WriteGap {
+                from_us: 10,
+                until_us: 15
+            }
+        );
+        assert_eq!(
+            gaps.acknowledged("a", 40),
+            WriteGap {
+                from_us: 15,
+                until_us: 40
+            }
+        );
+        assert_eq!(
+            gaps.acknowledged("a", 39),
+            WriteGap {
+                from_us: 40,
+                until_us: 40
+            },
+            "out of order"
+        );
         gaps.sent("a", 1, 50);
         gaps.sent("b", 2, 90);
         let last: Vec<_> = gaps.last().collect();
-        let until_end = |from_us| WriteGap { from_us, until_us: 50 };
+        let until_end = |from_us| WriteGap {
+            from_us,
+            until_us: 50,
+        };
         assert_eq!(last, [("a", until_end(40)), ("b", until_end(20))]);
     }
 }

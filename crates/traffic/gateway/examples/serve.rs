@@ -20,7 +20,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     };
     let host = HostId::new("a")?;
     let application = AppId::new("shop")?;
-    let key = KeySource::Header { name: "x-customer".to_owned(), form: KeyForm::Hash };
+    let key = KeySource::Header {
+        name: "x-customer".to_owned(),
+        form: KeyForm::Hash,
+    };
     let route = ApplicationRoute {
         routes: vec![RouteRule {
             prefix: "/".to_owned(),

@@ -17,10 +17,17 @@ const RESPONSE: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-type: application/json\r\nc
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<Infallible, Box<dyn std::error::Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [address, dir] = &arguments[..] else { return Err("usage: upstream ADDRESS DIR".into()) };
+    let [address, dir] = &arguments[..] else {
+        return Err("usage: upstream ADDRESS DIR".into());
+    };
     let authority = TestCa::default();
-    authority.bundle("dc/a/gateway").write(&Path::new(dir).join("gateway.pem"))?;
-    std::fs::write(Path::new(dir).join("authority.pem"), authority.ca().certificate())?;
+    authority
+        .bundle("dc/a/gateway")
+        .write(&Path::new(dir).join("gateway.pem"))?;
+    std::fs::write(
+        Path::new(dir).join("authority.pem"),
+        authority.ca().certificate(),
+    )?;
     let instance = authority.identity("dc/a/application/shop");
     let acceptor = Acceptor::new(&instance, AllowedPeers::roles(&[Role::Gateway]))?;
     let listener = TcpListener::bind(address.parse::<SocketAddr>()?).await?;

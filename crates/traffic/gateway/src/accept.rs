@@ -28,7 +28,9 @@ async fn serve(guard: ConnectionGuard, stream: TcpStream, client: Rc<ClientState
                 if peer.name.role() == Role::Gateway {
                     client.mark_gateway();
                 } else {
-                    client.application.get_or_init(|| peer.name.subject().unwrap_or_default().to_owned());
+                    client
+                        .application
+                        .get_or_init(|| peer.name.subject().unwrap_or_default().to_owned());
                 }
                 Either::Right(Box::new(stream))
             }
@@ -51,7 +53,9 @@ async fn serve(guard: ConnectionGuard, stream: TcpStream, client: Rc<ClientState
     };
     let result = match stream {
         Either::Right(stream) if stream.get_ref().1.alpn_protocol() == Some(b"h2") => {
-            Box::pin(http2::serve(&worker, &client, stream)).await.map_err(io::Error::other)
+            Box::pin(http2::serve(&worker, &client, stream))
+                .await
+                .map_err(io::Error::other)
         }
         stream => serve_http1(&worker, &client, stream).await,
     };
@@ -65,7 +69,11 @@ async fn serve(guard: ConnectionGuard, stream: TcpStream, client: Rc<ClientState
 }
 
 /// Serves requests, and after a protocol switch copies bytes in both directions.
-async fn serve_http1(worker: &Rc<Worker>, client: &Rc<ClientState>, stream: ClientStream) -> io::Result<()> {
+async fn serve_http1(
+    worker: &Rc<Worker>,
+    client: &Rc<ClientState>,
+    stream: ClientStream,
+) -> io::Result<()> {
     let io = TokioIo::new(ClientIo::new(stream, client.clone()));
     let service = service_fn(|request| proxy::serve(worker.clone(), client.clone(), request));
     let mut connection = http1::Builder::new()
@@ -73,13 +81,17 @@ async fn serve_http1(worker: &Rc<Worker>, client: &Rc<ClientState>, stream: Clie
         .header_read_timeout(None) // enforced by the sweep
         .serve_connection(io, service);
     (&mut connection).await.map_err(io::Error::other)?;
-    let Some(upstream) = client.tunnel.take() else { return Ok(()) };
+    let Some(upstream) = client.tunnel.take() else {
+        return Ok(());
+    };
     let (parts, mut upstream) = (connection.into_parts(), upstream.into_stream());
     let mut downstream = parts.io.into_inner();
     downstream.is_tunnel = true;
     upstream.write_all(&parts.read_buf).await?;
     upstream.flush().await?;
-    copy_bidirectional(&mut downstream, &mut upstream).await.map(drop)
+    copy_bidirectional(&mut downstream, &mut upstream)
+        .await
+        .map(drop)
 }
 
 async fn accept(worker: Rc<Worker>, listener: TcpListener, is_mesh: bool) {
@@ -91,7 +103,8 @@ async fn accept(worker: Rc<Worker>, listener: TcpListener, is_mesh: bool) {
                 if stream.set_nodelay(true).is_ok() {
                     worker.counts.connections_total.add(1);
                     let (client, guard) = worker.register(peer, is_mesh);
-                    let task = tokio::task::spawn_local(serve(guard, stream, client.clone(), is_mesh));
+                    let task =
+                        tokio::task::spawn_local(serve(guard, stream, client.clone(), is_mesh));
                     client.set_task(task.abort_handle());
                 }
             }
@@ -105,13 +118,17 @@ async fn accept(worker: Rc<Worker>, listener: TcpListener, is_mesh: bool) {
 }
 
 /// Runs a worker on the client and mesh listeners until shutdown.
-pub(crate) async fn run(config: WorkerConfig, listeners: [std::net::TcpListener; 2]) -> std::io::Result<()> {
+pub(crate) async fn run(
+    config: WorkerConfig,
+    listeners: [std::net::TcpListener; 2],
+) -> std::io::Result<()> {
     let [clients, mesh] = listeners;
     let (mut table, mut stop) = (config.table.clone(), config.stop.clone());
     let worker = Worker::new(config);
     let listeners = [(clients, false), (mesh, true)].map(|(listener, is_mesh)| {
         let worker = worker.clone();
-        TcpListener::from_std(listener).map(|l| tokio::task::spawn_local(accept(worker, l, is_mesh)))
+        TcpListener::from_std(listener)
+            .map(|l| tokio::task::spawn_local(accept(worker, l, is_mesh)))
     });
     let [clients, mesh] = listeners;
     let listeners = [clients?, mesh?];

@@ -38,7 +38,11 @@ pub(crate) struct Entry {
 impl Entry {
     fn line(&self, at: SystemTime) -> String {
         let at = Timestamp::try_from(at).unwrap_or_default();
-        let (unit, epoch) = self.unit.as_ref().map(|(unit, epoch)| (unit.as_str(), epoch.0)).unzip();
+        let (unit, epoch) = self
+            .unit
+            .as_ref()
+            .map(|(unit, epoch)| (unit.as_str(), epoch.0))
+            .unzip();
         let mut object = json!({
             "at": at.to_string(),
             "client": self.client,
@@ -88,11 +92,18 @@ pub(crate) fn open(
             if let Some(dir) = path.parent() {
                 std::fs::create_dir_all(dir)?;
             }
-            Box::new(std::fs::OpenOptions::new().create(true).append(true).open(path)?)
+            Box::new(
+                std::fs::OpenOptions::new()
+                    .create(true)
+                    .append(true)
+                    .open(path)?,
+            )
         }
     };
     let (sender, receiver) = sync_channel(ACCESS_LOG_QUEUE * threads);
-    Ok(Some((AccessLogQueue(sender), move || write_all(&receiver, BufWriter::new(out)))))
+    Ok(Some((AccessLogQueue(sender), move || {
+        write_all(&receiver, BufWriter::new(out))
+    })))
 }
 
 fn write_all(entries: &Receiver<(SystemTime, Entry)>, mut out: BufWriter<Box<dyn Write + Send>>) {
@@ -148,7 +159,10 @@ mod tests {
             (&value["unit"], &value["epoch"], &value["duration_us"]),
             (&json!("unit-1"), &json!(3), &json!(1500))
         );
-        assert_eq!((&value["path"], &value["suppressed"]), (&json!("/v1/\"x\"\n"), &json!(3)));
+        assert_eq!(
+            (&value["path"], &value["suppressed"]),
+            (&json!("/v1/\"x\"\n"), &json!(3))
+        );
         assert_eq!(value["trace"], "4bf92f3577b34da6a3ce929d0e0e4736");
         assert_eq!(
             (&value["span_id"], &value["parent_id"]),

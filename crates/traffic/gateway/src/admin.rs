@@ -26,9 +26,14 @@ pub(crate) async fn serve(listener: TlsListener, metrics: Arc<Metrics>) {
         .fallback(|| async { reject(Code::RouteUnknown, "Use /healthz, /readyz or /metrics.") })
         .method_not_allowed_fallback(|| async { reject(Code::MethodNotAllowed, "Use GET.") })
         .with_state(metrics);
-    let limits =
-        Limits { connections: ADMIN_CONNECTIONS_MAX, header_timeout: HEADER_READ_MAX, ..Limits::DEFAULT };
-    Server::new(router, limits).serve(listener, std::future::pending()).await;
+    let limits = Limits {
+        connections: ADMIN_CONNECTIONS_MAX,
+        header_timeout: HEADER_READ_MAX,
+        ..Limits::DEFAULT
+    };
+    Server::new(router, limits)
+        .serve(listener, std::future::pending())
+        .await;
 }
 
 async fn ready(State(metrics): State<Arc<Metrics>>) -> Response {
@@ -50,11 +55,25 @@ async fn assignments(
     Query(known): Query<KnownVersion>,
 ) -> Response {
     let mut tables = metrics.table.clone();
-    let changed = tables.wait_for(|table| table.as_ref().is_some_and(|table| table.version != known.version));
+    let changed = tables.wait_for(|table| {
+        table
+            .as_ref()
+            .is_some_and(|table| table.version != known.version)
+    });
     drop(tokio::time::timeout(LONG_POLL_MAX, changed).await);
-    match (tables.borrow().as_ref(), peer.name.subject().filter(|_| peer.name.role() == Role::Application)) {
+    match (
+        tables.borrow().as_ref(),
+        peer.name
+            .subject()
+            .filter(|_| peer.name.role() == Role::Application),
+    ) {
         (None, _) => problem_response(&problem::unavailable("There is no routing table yet.")),
-        (Some(table), Some(name)) if peer.name.host().is_none_or(|host| !table.revoked.contains(host)) => {
+        (Some(table), Some(name))
+            if peer
+                .name
+                .host()
+                .is_none_or(|host| !table.revoked.contains(host)) =>
+        {
             Json(table.assignments(name)).into_response()
         }
         _ => reject(Code::Forbidden, "Only an application has units."),

@@ -17,7 +17,9 @@ pub(crate) fn assign_cores(threads: usize) -> Vec<usize> {
     if usize::try_from(allowed.count()) != Ok(threads) {
         return Vec::new();
     }
-    (0..CpuSet::MAX_CPU).filter(|core| allowed.is_set(*core)).collect()
+    (0..CpuSet::MAX_CPU)
+        .filter(|core| allowed.is_set(*core))
+        .collect()
 }
 
 pub(crate) fn pin_current_thread(core: usize) {

@@ -21,7 +21,9 @@ use crate::response_body::problem_response;
 use crate::sanitize::ValidRequest;
 
 fn unresolved() -> AttemptResult {
-    AttemptResult::NotExecuted(problem::unavailable("The owner of the routing key cannot be determined."))
+    AttemptResult::NotExecuted(problem::unavailable(
+        "The owner of the routing key cannot be determined.",
+    ))
 }
 
 impl RequestContext<'_> {
@@ -39,18 +41,29 @@ impl RequestContext<'_> {
             Ok(AliasTarget::Key(key)) => key,
             Ok(AliasTarget::Legacy) => {
                 // Without a legacy system, the application reports the unknown key.
-                let backend = route.application().and_then(|it| route.view.compiled.legacy_backend(&it.id));
+                let backend = route
+                    .application()
+                    .and_then(|it| route.view.compiled.legacy_backend(&it.id));
                 let target = backend.map_or(route.target, Target::Backend);
-                return self.attempt_route(outgoing, &Route { target, ..route }).await;
+                return self
+                    .attempt_route(outgoing, &Route { target, ..route })
+                    .await;
             }
             Err(result) => return result,
         };
         let mut parts = request.parts.clone();
-        let Ok(uri) = format!("{prefix}{key}{rest}").parse() else { return unresolved() };
+        let Ok(uri) = format!("{prefix}{key}{rest}").parse() else {
+            return unresolved();
+        };
         parts.uri = uri;
-        let Some((rewritten, route)) = reroute(&parts, &route) else { return unresolved() };
-        let mut inner =
-            self.outgoing(&rewritten, &route, std::mem::replace(&mut outgoing.payload, Payload::None));
+        let Some((rewritten, route)) = reroute(&parts, &route) else {
+            return unresolved();
+        };
+        let mut inner = self.outgoing(
+            &rewritten,
+            &route,
+            std::mem::replace(&mut outgoing.payload, Payload::None),
+        );
         inner.unknown = outgoing.unknown;
         let result = self.attempt_route(&mut inner, &route).await;
         (outgoing.payload, outgoing.unknown) = (inner.payload, inner.unknown);
@@ -84,23 +97,38 @@ impl RequestContext<'_> {
         let response = match context.attempt_route(&mut outgoing, &route).await {
             AttemptResult::Response(response) if response.status() == StatusCode::OK => response,
             AttemptResult::Response(response) if response.status() == StatusCode::NOT_FOUND => {
-                let problem =
-                    Problem::new(Code::RoutingKeyInvalid, "The application does not resolve aliases.");
+                let problem = Problem::new(
+                    Code::RoutingKeyInvalid,
+                    "The application does not resolve aliases.",
+                );
                 return Err(AttemptResult::Response(problem_response(&problem)));
             }
             held @ AttemptResult::NotExecuted(_) => return Err(held),
             AttemptResult::Response(_) | AttemptResult::Unknown(_) => return Err(unresolved()),
         };
         let body = Limited::new(response.into_body(), PROBLEM_BYTES_MAX).collect();
-        let body = tokio::time::timeout(STALL_MAX, body).await.ok().and_then(Result::ok);
-        body.and_then(|body| serde_json::from_slice(&body.to_bytes()).ok()).ok_or_else(unresolved)
+        let body = tokio::time::timeout(STALL_MAX, body)
+            .await
+            .ok()
+            .and_then(Result::ok);
+        body.and_then(|body| serde_json::from_slice(&body.to_bytes()).ok())
+            .ok_or_else(unresolved)
     }
 }
 
 /// Routes a derived request within the application and the table of `route`.
 fn reroute<'p>(parts: &'p request::Parts, route: &Route) -> Option<(ValidRequest<'p>, Route)> {
     let request = ValidRequest::new(parts).ok()?;
-    let target =
-        route.view.compiled.target(route.application, request.path, |name| request.header(name)).ok()?;
-    Some((request, Route { target, ..route.clone() }))
+    let target = route
+        .view
+        .compiled
+        .target(route.application, request.path, |name| request.header(name))
+        .ok()?;
+    Some((
+        request,
+        Route {
+            target,
+            ..route.clone()
+        },
+    ))
 }

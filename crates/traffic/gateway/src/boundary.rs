@@ -20,15 +20,25 @@ const PROXY_HEADER_PREFIXES: [&str; 14] = [
     "client-cert",
 ];
 /// Other headers with that purpose. CGI turns `Proxy` into the variable `HTTP_PROXY`.
-const PROXY_HEADERS: [&str; 5] = ["proxy", "x-host", "x-scheme", "x-url-scheme", "front-end-https"];
+const PROXY_HEADERS: [&str; 5] = [
+    "proxy",
+    "x-host",
+    "x-scheme",
+    "x-url-scheme",
+    "front-end-https",
+];
 
 /// True for a header (lower case) that applications assume a proxy has set. Names with characters other than letters, digits
 /// and hyphens are included, because CGI-style servers read `x_real_ip` as `x-real-ip`.
 pub(crate) fn is_proxy_header(name: &str) -> bool {
-    PROXY_HEADER_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+    PROXY_HEADER_PREFIXES
+        .iter()
+        .any(|prefix| name.starts_with(prefix))
         || PROXY_HEADERS.contains(&name)
         || name.ends_with("-ip")
-        || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+        || !name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
 }
 
 /// True if a server could resolve the path (without query) to metrics, health checks, aliases or messages between units.
@@ -51,14 +61,21 @@ fn resolves_to_internal(path: &[u8]) -> bool {
         return true;
     }
     let mut names = segments.filter(|segment| !matches!(segment, [] | [b'.']));
-    let (first, second) = (names.next().unwrap_or_default(), names.next().unwrap_or_default());
-    let is = |segment: &[u8], name: &str| before(segment, b".").eq_ignore_ascii_case(name.as_bytes());
+    let (first, second) = (
+        names.next().unwrap_or_default(),
+        names.next().unwrap_or_default(),
+    );
+    let is =
+        |segment: &[u8], name: &str| before(segment, b".").eq_ignore_ascii_case(name.as_bytes());
     INTERNAL_ROOTS.iter().any(|root| is(first, root))
         || is(first, "v1") && (is(second, "messages") || is(second, "aliases"))
 }
 
 fn before<'a>(bytes: &'a [u8], delimiters: &[u8]) -> &'a [u8] {
-    bytes.split(|byte| delimiters.contains(byte)).next().unwrap_or_default()
+    bytes
+        .split(|byte| delimiters.contains(byte))
+        .next()
+        .unwrap_or_default()
 }
 
 /// Decodes valid escapes and keeps invalid ones.

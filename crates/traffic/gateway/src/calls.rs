@@ -39,7 +39,11 @@ impl Edges {
         let mut edges = lock(&self.0);
         let edge = edges.entry(labels.map(str::to_owned)).or_insert_with(|| {
             let shards = (0..threads).map(|_| Arc::default()).collect();
-            Arc::new(Edge { shards, limiter: Mutex::default(), created_at: Instant::now() })
+            Arc::new(Edge {
+                shards,
+                limiter: Mutex::default(),
+                created_at: Instant::now(),
+            })
         });
         EdgeView {
             shard: edge.shards[thread].clone(),
@@ -65,10 +69,12 @@ impl EdgeView {
     pub(crate) fn admit(&self, requests_per_second: Option<u32>, now: Instant) -> bool {
         let is_allowed = requests_per_second.is_none_or(|limit| {
             let rate = Rate::new(limit, Duration::from_secs(1) / limit.max(1));
-            lock(&self.edge.limiter).try_acquire(rate, now.saturating_duration_since(self.edge.created_at))
+            lock(&self.edge.limiter)
+                .try_acquire(rate, now.saturating_duration_since(self.edge.created_at))
         });
-        self.retry_credit
-            .update(|credit| (credit + u32::from(is_allowed)).min(RETRY_BURST * REQUESTS_PER_RETRY));
+        self.retry_credit.update(|credit| {
+            (credit + u32::from(is_allowed)).min(RETRY_BURST * REQUESTS_PER_RETRY)
+        });
         is_allowed
     }
 
@@ -91,7 +97,9 @@ mod tests {
         let edges = Edges::default();
         let [first, second] = [0, 1].map(|thread| edges.view(["a", "b", ""], thread, 2));
         let now = Instant::now();
-        assert!(first.admit(Some(2), now) && second.admit(Some(2), now) && !first.admit(Some(2), now));
+        assert!(
+            first.admit(Some(2), now) && second.admit(Some(2), now) && !first.admit(Some(2), now)
+        );
         assert!(first.admit(Some(2), now + Duration::from_millis(500)));
         assert!((0..RETRY_BURST).all(|_| first.try_retry()) && !first.try_retry());
         assert!((0..REQUESTS_PER_RETRY).all(|_| first.admit(None, now)));

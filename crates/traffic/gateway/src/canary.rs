@@ -36,7 +36,9 @@ impl CanaryCounts {
             };
             Some((
                 application.id.clone(),
-                all.remove(&application.id).filter(|it| it.window == window).unwrap_or_else(fresh),
+                all.remove(&application.id)
+                    .filter(|it| it.window == window)
+                    .unwrap_or_else(fresh),
             ))
         });
         *all = current.collect();
@@ -44,7 +46,13 @@ impl CanaryCounts {
 
     /// One thread's counters of each track.
     pub(crate) fn shards(&self, application: &AppId, thread: usize) -> Option<[Arc<Shard>; 2]> {
-        Some(lock(&self.0).get(application)?.tracks.each_ref().map(|shards| shards[thread].clone()))
+        Some(
+            lock(&self.0)
+                .get(application)?
+                .tracks
+                .each_ref()
+                .map(|shards| shards[thread].clone()),
+        )
     }
 
     pub(crate) fn all(&self) -> BTreeMap<AppId, WindowCounts> {
@@ -54,21 +62,37 @@ impl CanaryCounts {
     pub(crate) fn report(&self) -> BTreeMap<AppId, CanarySample> {
         let report = |(application, WindowCounts { window, tracks })| {
             let [stable, canary] = tracks.map(|shards| sample(&shards));
-            (application, CanarySample { window, stable, canary })
+            (
+                application,
+                CanarySample {
+                    window,
+                    stable,
+                    canary,
+                },
+            )
         };
         self.all().into_iter().map(report).collect()
     }
 }
 
-#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the infinite bound saturates")]
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "the infinite bound saturates"
+)]
 fn sample(shards: &[Arc<Shard>]) -> TrackSample {
     let mut sample = TrackSample::default();
     for shard in shards {
         sample.errors += shard.responses[4].get();
-        for (bound, count) in
-            LATENCY_BOUNDS.iter().zip(&shard.latency.buckets).filter(|(_, count)| count.get() > 0)
+        for (bound, count) in LATENCY_BOUNDS
+            .iter()
+            .zip(&shard.latency.buckets)
+            .filter(|(_, count)| count.get() > 0)
         {
-            *sample.latency_ms.entry((bound * 1e3).ceil() as u32).or_default() += count.get();
+            *sample
+                .latency_ms
+                .entry((bound * 1e3).ceil() as u32)
+                .or_default() += count.get();
         }
     }
     sample

@@ -45,7 +45,13 @@ pub(crate) struct ChunkError(&'static str);
 
 impl ChunkedDecoder {
     pub(crate) fn new() -> Self {
-        Self { state: State::Size { value: 0, digits: 0 }, ignored: 0 }
+        Self {
+            state: State::Size {
+                value: 0,
+                digits: 0,
+            },
+            ignored: 0,
+        }
     }
 
     /// Consumes `input` up to the next data or the end of the body.
@@ -57,14 +63,22 @@ impl ChunkedDecoder {
                     if input.is_empty() {
                         return Ok(DecodeStep::More);
                     }
-                    let take = usize::try_from(remaining).unwrap_or(usize::MAX).min(input.len());
+                    let take = usize::try_from(remaining)
+                        .unwrap_or(usize::MAX)
+                        .min(input.len());
                     let data = input.split_to(take).freeze();
                     let remaining = remaining - data.len() as u64;
-                    self.state = if remaining == 0 { State::DataCr } else { State::Data { remaining } };
+                    self.state = if remaining == 0 {
+                        State::DataCr
+                    } else {
+                        State::Data { remaining }
+                    };
                     return Ok(DecodeStep::Data(data));
                 }
                 _ => {
-                    let Some(&byte) = input.first() else { return Ok(DecodeStep::More) };
+                    let Some(&byte) = input.first() else {
+                        return Ok(DecodeStep::More);
+                    };
                     input.advance(1);
                     self.state = self.framing(byte)?;
                 }
@@ -80,10 +94,15 @@ impl ChunkedDecoder {
                     return Err(ChunkError("chunk size too large"));
                 }
                 let digit = char::from(byte).to_digit(16).unwrap_or_default();
-                State::Size { value: value * 16 + u64::from(digit), digits: digits + 1 }
+                State::Size {
+                    value: value * 16 + u64::from(digit),
+                    digits: digits + 1,
+                }
             }
             (State::Size { digits: 0, .. }, _) => return Err(ChunkError("chunk size missing")),
-            (State::Size { value, .. } | State::Extension { value }, b'\r') => State::SizeLf { value },
+            (State::Size { value, .. } | State::Extension { value }, b'\r') => {
+                State::SizeLf { value }
+            }
             (State::Size { value, .. }, b';') => State::Extension { value },
             (State::Extension { value }, b) if b == b'\t' || (b' '..=b'~').contains(&b) => {
                 self.ignore()?;
@@ -92,7 +111,10 @@ impl ChunkedDecoder {
             (State::SizeLf { value: 0 } | State::TrailerLf, b'\n') => State::TrailerStart,
             (State::SizeLf { value }, b'\n') => State::Data { remaining: value },
             (State::DataCr, b'\r') => State::DataLf,
-            (State::DataLf, b'\n') => State::Size { value: 0, digits: 0 },
+            (State::DataLf, b'\n') => State::Size {
+                value: 0,
+                digits: 0,
+            },
             (State::TrailerStart, b'\r') => State::EndLf,
             (State::EndLf, b'\n') => State::End,
             (State::Trailer, b'\r') => State::TrailerLf,
@@ -165,7 +187,11 @@ mod tests {
             b"0\r\n\n",
             b"g\r\n",
         ] {
-            assert!(decode(&[bad]).is_err(), "{:?}", String::from_utf8_lossy(bad));
+            assert!(
+                decode(&[bad]).is_err(),
+                "{:?}",
+                String::from_utf8_lossy(bad)
+            );
         }
         let long = [b"1;".as_slice(), &vec![b'a'; IGNORED_BYTES_MAX + 1]].concat();
         assert!(decode(&[&long]).is_err());

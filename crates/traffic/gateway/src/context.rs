@@ -73,15 +73,18 @@ impl Route {
     }
 
     pub(crate) fn has_sidecars(&self) -> bool {
-        self.application().is_some_and(|application| application.has_sidecars)
+        self.application()
+            .is_some_and(|application| application.has_sidecars)
     }
 
     /// Whether the request may be sent again after an attempt that may have been executed (RFC 9110, section 9.2.2). A
     /// client's idempotency key alone proves nothing, because most programs ignore it.
     pub(crate) fn may_resend(&self, request: &ValidRequest<'_>) -> bool {
-        let deduplicates = |application: &CompiledApplication| application.deduplicates(request.path);
+        let deduplicates =
+            |application: &CompiledApplication| application.deduplicates(request.path);
 
-        request.is_read() || request.has_idempotency_key() && self.application().is_some_and(deduplicates)
+        request.is_read()
+            || request.has_idempotency_key() && self.application().is_some_and(deduplicates)
     }
 
     /// The grant that permits the request, and its edge.
@@ -126,21 +129,38 @@ pub(crate) struct UpstreamRequest<'r> {
 impl RequestContext<'_> {
     /// [`Route::may_resend`] for the route of the last attempt.
     pub(crate) fn may_resend(&self, request: &ValidRequest<'_>) -> bool {
-        self.route.as_ref().map_or_else(|| request.is_read(), |route| route.may_resend(request))
+        self.route
+            .as_ref()
+            .map_or_else(|| request.is_read(), |route| route.may_resend(request))
     }
 
     /// Routes the request with the current table.
     pub(crate) fn route(&mut self, request: &ValidRequest<'_>) -> Result<Route, Problem> {
-        if let Some(route) = self.route.as_ref().filter(|route| self.worker.is_current(&route.view)) {
+        if let Some(route) = self
+            .route
+            .as_ref()
+            .filter(|route| self.worker.is_current(&route.view))
+        {
             return Ok(route.clone());
         }
-        let no_table = || problem::unavailable("This gateway has not received a routing table yet.");
+        let no_table =
+            || problem::unavailable("This gateway has not received a routing table yet.");
         let view = self.worker.view().ok_or_else(no_table)?;
-        if self.client.host.get().is_some_and(|host| view.compiled.revoked.contains(host)) {
-            return Err(Problem::new(Code::Forbidden, "The caller's host was removed from the platform."));
+        if self
+            .client
+            .host
+            .get()
+            .is_some_and(|host| view.compiled.revoked.contains(host))
+        {
+            return Err(Problem::new(
+                Code::Forbidden,
+                "The caller's host was removed from the platform.",
+            ));
         }
         let (owner, grant) = self.authorize(&view.compiled, request)?;
-        let target = view.compiled.target(owner, request.path, |name| request.header(name));
+        let target = view
+            .compiled
+            .target(owner, request.path, |name| request.header(name));
         let target = target.map_err(problem::from_rejection)?;
         if self.client.is_gateway()
             && let Target::Unit(unit) = target
@@ -159,8 +179,15 @@ impl RequestContext<'_> {
             .map(|index| view.compiled.applications[index].limits(request.path))
             .unwrap_or_default();
         let (customer, is_canary) = self.select_canary(&view.compiled, target, request);
-        let route =
-            Route { view, target, application, grant: application.and(grant), limits, customer, is_canary };
+        let route = Route {
+            view,
+            target,
+            application,
+            grant: application.and(grant),
+            limits,
+            customer,
+            is_canary,
+        };
         self.route = Some(route.clone());
         Ok(route)
     }
@@ -183,9 +210,17 @@ impl RequestContext<'_> {
             baggage.and_then(Customer::from_baggage),
             address.as_bytes(),
         );
-        let forwarded = request.text(HEADER_CALLER).filter(|_| self.client.is_gateway());
-        let caller = self.client.application.get().map(String::as_str).or(forwarded);
-        let is_own = caller.is_some_and(|caller| table.application(caller) == table.application_of(target));
+        let forwarded = request
+            .text(HEADER_CALLER)
+            .filter(|_| self.client.is_gateway());
+        let caller = self
+            .client
+            .application
+            .get()
+            .map(String::as_str)
+            .or(forwarded);
+        let is_own =
+            caller.is_some_and(|caller| table.application(caller) == table.application_of(target));
         (Some(customer), is_selected && !is_own)
     }
 
@@ -196,8 +231,14 @@ impl RequestContext<'_> {
         request: &ValidRequest<'_>,
     ) -> Result<(Option<usize>, Option<usize>), Problem> {
         let check = |owner: usize, caller| {
-            let grant = authorize(&table.applications[owner].grants, caller, request.parts.uri.path());
-            grant.map(|grant| (Some(owner), Some(grant))).map_err(problem::from_rejection)
+            let grant = authorize(
+                &table.applications[owner].grants,
+                caller,
+                request.parts.uri.path(),
+            );
+            grant
+                .map(|grant| (Some(owner), Some(grant)))
+                .map_err(problem::from_rejection)
         };
         if self.client.is_external {
             return match request.text("host").and_then(|host| table.owner(host)) {
@@ -209,14 +250,21 @@ impl RequestContext<'_> {
             };
         }
         let caller = self.client.application.get().map(String::as_str);
-        let Some(service) = request.text(HEADER_SERVICE).or(caller) else { return Ok((None, None)) };
+        let Some(service) = request.text(HEADER_SERVICE).or(caller) else {
+            return Ok((None, None));
+        };
         match (table.application(service), caller) {
-            (Some(owner), Some(caller)) if caller != service => check(owner, Caller::Application(caller)),
-            (Some(owner), _) => Ok((Some(owner), None)),
-            (None, Some(_)) => {
-                Err(Problem::new(Code::RouteUnknown, format!("There is no application {service}.")))
+            (Some(owner), Some(caller)) if caller != service => {
+                check(owner, Caller::Application(caller))
             }
-            (None, None) => Err(problem::unavailable("This gateway does not know the application yet.")),
+            (Some(owner), _) => Ok((Some(owner), None)),
+            (None, Some(_)) => Err(Problem::new(
+                Code::RouteUnknown,
+                format!("There is no application {service}."),
+            )),
+            (None, None) => Err(problem::unavailable(
+                "This gateway does not know the application yet.",
+            )),
         }
     }
 
@@ -238,12 +286,16 @@ impl RequestContext<'_> {
             PayloadError::TimedOut => {
                 Problem::new(Code::RequestIncomplete, "The body did not arrive in time.")
             }
-            PayloadError::Truncated => Problem::new(Code::RequestIncomplete, "The body is truncated."),
+            PayloadError::Truncated => {
+                Problem::new(Code::RequestIncomplete, "The body is truncated.")
+            }
             PayloadError::Malformed => Problem::new(Code::RequestInvalid, "The body is malformed."),
         };
         let mut response = problem_response(&problem);
         // The rest of the body would be indistinguishable from the next request.
-        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        response
+            .headers_mut()
+            .insert(header::CONNECTION, HeaderValue::from_static("close"));
         response
     }
 }

@@ -47,7 +47,9 @@ impl ControlLink {
     pub(crate) async fn watch(self: Arc<Self>) {
         let received = Mutex::default();
         self.control
-            .watch_forever("/v1/routing/watch?patches=true", |event| self.apply(event, &received))
+            .watch_forever("/v1/routing/watch?patches=true", |event| {
+                self.apply(event, &received)
+            })
             .await;
     }
 
@@ -57,7 +59,9 @@ impl ControlLink {
             "table" => event.json()?,
             "patch" => std::mem::take(&mut *lock(received))
                 .patched(event.json()?)
-                .ok_or_else(|| Error::Stream("a patch does not match the routing table".to_owned()))?,
+                .ok_or_else(|| {
+                    Error::Stream("a patch does not match the routing table".to_owned())
+                })?,
             _ => return Ok(()),
         };
         lock(received).clone_from(&table);
@@ -77,9 +81,18 @@ impl ControlLink {
             return false;
         }
         let compiled = CompiledTable::new(table, &self.host);
-        let stable: Vec<_> = compiled.applications.iter().flat_map(|it| it.instances.clone()).collect();
-        let canaries = compiled.applications.iter().flat_map(|it| it.canary_instances.clone());
-        let new = self.health.set_instances(&canaries.chain(stable.clone()).collect::<Vec<_>>());
+        let stable: Vec<_> = compiled
+            .applications
+            .iter()
+            .flat_map(|it| it.instances.clone())
+            .collect();
+        let canaries = compiled
+            .applications
+            .iter()
+            .flat_map(|it| it.canary_instances.clone());
+        let new = self
+            .health
+            .set_instances(&canaries.chain(stable.clone()).collect::<Vec<_>>());
         self.health.set_stable(&stable);
         self.canaries.update(&compiled, self.counts.threads.len());
         for address in new {
@@ -112,12 +125,21 @@ impl ControlLink {
         let mut failing = false;
         let mut changes = self.counts.report_trigger.subscribe();
         loop {
-            let body = GatewayReportRequest { report: self.build_report() };
-            let request = server.request(Method::POST, &path).timeout(REPORT_TIMEOUT).body(&body);
+            let body = GatewayReportRequest {
+                report: self.build_report(),
+            };
+            let request = server
+                .request(Method::POST, &path)
+                .timeout(REPORT_TIMEOUT)
+                .body(&body);
             let error = request.send().await.err();
             if let Some(error) = &error {
                 if !failing {
-                    tracing::warn!(url = server.endpoint(), error = chain(error), "cannot send the report");
+                    tracing::warn!(
+                        url = server.endpoint(),
+                        error = chain(error),
+                        "cannot send the report"
+                    );
                 }
                 // A server that responds with an error is still alive.
                 if error.status().is_none() {
@@ -136,11 +158,14 @@ impl ControlLink {
         let table = self.counts.adopted_by_all();
         let compiled = self.table.borrow().clone();
         let counts = self.counts.all();
-        let held = counts.iter().map(|(unit, counts)| (unit.clone(), counts.waiting.get()));
+        let held = counts
+            .iter()
+            .map(|(unit, counts)| (unit.clone(), counts.waiting.get()));
         let held = held.filter(|(_, waiting)| *waiting > 0).collect();
         let units = compiled.iter().flat_map(|compiled| &compiled.units);
-        let holding =
-            units.filter(|unit| unit.destination == Destination::Hold).map(|unit| unit.unit.clone());
+        let holding = units
+            .filter(|unit| unit.destination == Destination::Hold)
+            .map(|unit| unit.unit.clone());
         let in_flight = holding
             .map(|unit| {
                 let count = counts.get(&unit).map_or(0, UnitCounts::in_flight);
@@ -148,12 +173,24 @@ impl ControlLink {
             })
             .collect();
         let now_us = cutover::wall_us();
-        let stats =
-            |counts: &UnitCounts| cutover::report(counts.shards.iter().map(|shard| &shard.cutover), now_us);
-        let cutovers =
-            counts.iter().filter_map(|(unit, counts)| Some((unit.clone(), stats(counts)?))).collect();
-        let requests = counts.iter().map(|(unit, counts)| (unit.clone(), counts.totals()));
+        let stats = |counts: &UnitCounts| {
+            cutover::report(counts.shards.iter().map(|shard| &shard.cutover), now_us)
+        };
+        let cutovers = counts
+            .iter()
+            .filter_map(|(unit, counts)| Some((unit.clone(), stats(counts)?)))
+            .collect();
+        let requests = counts
+            .iter()
+            .map(|(unit, counts)| (unit.clone(), counts.totals()));
         let requests = requests.filter(|(_, totals)| totals.total > 0).collect();
-        GatewayReport { table, in_flight, held, cutovers, requests, canaries: self.canaries.report() }
+        GatewayReport {
+            table,
+            in_flight,
+            held,
+            cutovers,
+            requests,
+            canaries: self.canaries.report(),
+        }
     }
 }

@@ -45,7 +45,12 @@ impl CutoverCounters {
         if !recent {
             self.failed.set(0);
         }
-        for count in [&self.routed_us, &self.first_success_us, &self.held, &self.hold_longest_us] {
+        for count in [
+            &self.routed_us,
+            &self.first_success_us,
+            &self.held,
+            &self.hold_longest_us,
+        ] {
             count.set(0);
         }
         self.epoch.set(epoch.0);
@@ -73,7 +78,8 @@ impl CutoverCounters {
         }
         if !held.is_zero() {
             self.held.add(1);
-            self.hold_longest_us.set(self.hold_longest_us.get().max(micros(held)));
+            self.hold_longest_us
+                .set(self.hold_longest_us.get().max(micros(held)));
         }
     }
 }
@@ -84,9 +90,15 @@ pub(crate) fn report<'a>(
     now_us: u64,
 ) -> Option<CutoverStats> {
     let cutovers: Vec<&CutoverCounters> = cutovers.collect();
-    let epoch = cutovers.iter().map(|stats| stats.epoch.get()).max().filter(|epoch| *epoch > 0)?;
-    let current: Vec<&CutoverCounters> =
-        cutovers.into_iter().filter(|stats| stats.epoch.get() == epoch).collect();
+    let epoch = cutovers
+        .iter()
+        .map(|stats| stats.epoch.get())
+        .max()
+        .filter(|epoch| *epoch > 0)?;
+    let current: Vec<&CutoverCounters> = cutovers
+        .into_iter()
+        .filter(|stats| stats.epoch.get() == epoch)
+        .collect();
     let earliest = |field: fn(&CutoverCounters) -> &Counter| {
         let times = current.iter().map(|stats| field(stats).get());
         times.filter(|us| *us > 0).min()
@@ -96,14 +108,22 @@ pub(crate) fn report<'a>(
     if routed.is_some_and(|routed| now_us.saturating_sub(routed) > retention_us) {
         return None;
     }
-    let sum = |field: fn(&CutoverCounters) -> &Counter| current.iter().map(|stats| field(stats).get()).sum();
-    let at = |us: Option<u64>| us.and_then(|us| Timestamp::from_microsecond(i64::try_from(us).ok()?).ok());
+    let sum = |field: fn(&CutoverCounters) -> &Counter| {
+        current.iter().map(|stats| field(stats).get()).sum()
+    };
+    let at = |us: Option<u64>| {
+        us.and_then(|us| Timestamp::from_microsecond(i64::try_from(us).ok()?).ok())
+    };
     Some(CutoverStats {
         epoch: Epoch(epoch),
         routed_at: at(routed),
         first_success_at: at(earliest(|stats| &stats.first_success_us)),
         held: sum(|stats| &stats.held),
-        longest_hold_us: current.iter().map(|stats| stats.hold_longest_us.get()).max().unwrap_or_default(),
+        longest_hold_us: current
+            .iter()
+            .map(|stats| stats.hold_longest_us.get())
+            .max()
+            .unwrap_or_default(),
         failed: sum(|stats| &stats.failed),
     })
 }
@@ -128,7 +148,9 @@ mod tests {
         let long_after = START + LOOKBACK_US + 1;
         stats.record_response(Epoch(1), 504, held, || long_after);
         stats.record_response(Epoch(2), 201, held, || long_after + 2_000_000);
-        stats.record_response(Epoch(2), 200, Duration::from_millis(80), || long_after + 3_000_000);
+        stats.record_response(Epoch(2), 200, Duration::from_millis(80), || {
+            long_after + 3_000_000
+        });
         // A late response under the old epoch is not a success of the new home.
         stats.record_response(Epoch(1), 200, Duration::ZERO, || long_after + 1);
         let report = report([&stats].into_iter(), long_after).unwrap();
@@ -137,22 +159,37 @@ mod tests {
         let first = report.first_success_at.unwrap().as_microsecond();
         assert_eq!(u64::try_from(first).unwrap(), long_after + 2_000_000);
 
-        stats.record_response(Epoch(3), 200, Duration::ZERO, || long_after + 2 * LOOKBACK_US);
-        assert_eq!(super::report([&stats].into_iter(), START).unwrap().failed, 0, "old failures expire");
+        stats.record_response(Epoch(3), 200, Duration::ZERO, || {
+            long_after + 2 * LOOKBACK_US
+        });
+        assert_eq!(
+            super::report([&stats].into_iter(), START).unwrap().failed,
+            0,
+            "old failures expire"
+        );
     }
 
     #[test]
     fn merges_threads_and_expires() {
-        let (one, two, lagging) =
-            (CutoverCounters::default(), CutoverCounters::default(), CutoverCounters::default());
+        let (one, two, lagging) = (
+            CutoverCounters::default(),
+            CutoverCounters::default(),
+            CutoverCounters::default(),
+        );
         for (stats, us) in [(&one, START + 5), (&two, START)] {
             stats.record_response(Epoch(4), 200, Duration::from_millis(us - START + 1), || us);
         }
         lagging.record_response(Epoch(3), 500, Duration::from_secs(9), || START);
         let all = || [&one, &two, &lagging].into_iter();
         let merged = report(all(), START).unwrap();
-        assert_eq!((merged.held, merged.failed, merged.longest_hold_us), (2, 0, 6_000));
-        assert_eq!(merged.first_success_at.unwrap().as_microsecond(), i64::try_from(START).unwrap());
+        assert_eq!(
+            (merged.held, merged.failed, merged.longest_hold_us),
+            (2, 0, 6_000)
+        );
+        assert_eq!(
+            merged.first_success_at.unwrap().as_microsecond(),
+            i64::try_from(START).unwrap()
+        );
         assert_eq!(merged.routed_at, None);
 
         one.record_route(Epoch(4), false, || START);
@@ -160,8 +197,15 @@ mod tests {
         one.record_route(Epoch(4), true, || START);
         let routed = report(all(), wall_us()).unwrap().routed_at.unwrap();
         one.record_route(Epoch(4), true, || START);
-        assert_eq!(report(all(), wall_us()).unwrap().routed_at, Some(routed), "the first time counts");
+        assert_eq!(
+            report(all(), wall_us()).unwrap().routed_at,
+            Some(routed),
+            "the first time counts"
+        );
         assert_eq!(report(all(), wall_us() + 2 * micros(RETENTION)), None);
-        assert_eq!(report([&CutoverCounters::default()].into_iter(), START), None);
+        assert_eq!(
+            report([&CutoverCounters::default()].into_iter(), START),
+            None
+        );
     }
 }

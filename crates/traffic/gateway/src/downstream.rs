@@ -141,7 +141,11 @@ impl ClientState {
     /// Ready once [`Self::close`] has been called.
     pub(crate) fn poll_closed(&self, cx: &Context<'_>) -> Poll<()> {
         self.register_waker(cx.waker());
-        if self.expired.get() { Poll::Ready(()) } else { Poll::Pending }
+        if self.expired.get() {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
     }
 
     /// Called when the response is passed to hyper.
@@ -215,7 +219,10 @@ impl ClientState {
 
     fn register_waker(&self, waker: &Waker) {
         let mut stored = self.waker.borrow_mut();
-        if !stored.as_ref().is_some_and(|stored| stored.will_wake(waker)) {
+        if !stored
+            .as_ref()
+            .is_some_and(|stored| stored.will_wake(waker))
+        {
             *stored = Some(waker.clone());
         }
     }
@@ -235,7 +242,10 @@ pub(crate) async fn accept_tls(
     stream.peek(&mut first).await?;
     // An HTTP method starts with a letter, a TLS record with a control character.
     if first[0].is_ascii_uppercase() {
-        let problem = Problem::new(Code::RequestInvalid, "This port requires TLS. Use an https:// URL.");
+        let problem = Problem::new(
+            Code::RequestInvalid,
+            "This port requires TLS. Use an https:// URL.",
+        );
         stream.write_all(&problem::raw(&problem)).await?;
         drain(Either::Left(stream), state.clone()).await;
         return Err(io::Error::other("the client sent plain HTTP"));
@@ -270,11 +280,19 @@ pub(crate) struct ClientIo {
 
 impl ClientIo {
     pub(crate) fn new(stream: ClientStream, state: Rc<ClientState>) -> Self {
-        Self { stream: Some(stream), state, rejection: None, is_tunnel: false }
+        Self {
+            stream: Some(stream),
+            state,
+            rejection: None,
+            is_tunnel: false,
+        }
     }
 
     fn stream(&mut self) -> io::Result<Pin<&mut ClientStream>> {
-        self.stream.as_mut().map(Pin::new).ok_or_else(|| io::ErrorKind::NotConnected.into())
+        self.stream
+            .as_mut()
+            .map(Pin::new)
+            .ok_or_else(|| io::ErrorKind::NotConnected.into())
     }
 
     /// Sends 408 if the client timed out within a request head.
@@ -282,8 +300,10 @@ impl ClientIo {
         if self.state.phase.get() == Phase::Head
             && let Some(stream) = &mut self.stream
         {
-            let problem =
-                Problem::new(Code::RequestIncomplete, "Timed out while reading the request headers.");
+            let problem = Problem::new(
+                Code::RequestIncomplete,
+                "Timed out while reading the request headers.",
+            );
             write_now(Pin::new(stream), &problem::raw(&problem));
             self.state.linger();
         }
@@ -291,8 +311,10 @@ impl ClientIo {
 
     /// Writes a problem response in place of hyper's own error response.
     fn poll_reject(&mut self, cx: &mut Context<'_>, original: &[u8]) -> Poll<io::Result<usize>> {
-        let (replacement, mut written) =
-            self.rejection.take().unwrap_or_else(|| (parse_error_response(original), 0));
+        let (replacement, mut written) = self
+            .rejection
+            .take()
+            .unwrap_or_else(|| (parse_error_response(original), 0));
         self.state.malformed.set(true);
         self.state.linger();
         while written < replacement.len() {
@@ -310,12 +332,20 @@ impl ClientIo {
 
 /// Converts hyper's bodiless parse error response into problem details.
 fn parse_error_response(original: &[u8]) -> Vec<u8> {
-    let status =
-        original.get(9..12).and_then(|code| std::str::from_utf8(code).ok()?.parse().ok()).unwrap_or(400);
+    let status = original
+        .get(9..12)
+        .and_then(|code| std::str::from_utf8(code).ok()?.parse().ok())
+        .unwrap_or(400);
     let (code, detail) = match status {
-        431 => (Code::RequestTooLarge, "The request's headers are too many or too large."),
+        431 => (
+            Code::RequestTooLarge,
+            "The request's headers are too many or too large.",
+        ),
         414 => (Code::RequestTooLarge, "The request's path is too long."),
-        _ => (Code::RequestInvalid, "The request is not well-formed HTTP/1.1."),
+        _ => (
+            Code::RequestInvalid,
+            "The request is not well-formed HTTP/1.1.",
+        ),
     };
     let mut problem = Problem::new(code, detail);
     problem.status = status;
@@ -348,7 +378,11 @@ impl AsyncRead for ClientIo {
 }
 
 impl AsyncWrite for ClientIo {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         if self.state.expired.get() {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
@@ -383,7 +417,9 @@ impl AsyncWrite for ClientIo {
 
 impl Drop for ClientIo {
     fn drop(&mut self) {
-        let Some(stream) = self.stream.take() else { return };
+        let Some(stream) = self.stream.take() else {
+            return;
+        };
         if self.state.reset.get() {
             let _ = tcp(&stream).set_zero_linger();
         } else if self.state.linger.get() && tokio::runtime::Handle::try_current().is_ok() {

@@ -46,14 +46,20 @@ impl RequestContext<'_> {
     pub(crate) async fn attempt(&mut self, outgoing: &mut UpstreamRequest<'_>) -> AttemptResult {
         let route = match self.route(outgoing.request) {
             Ok(route) => route,
-            Err(problem) if problem.is_not_executed() => return AttemptResult::NotExecuted(problem),
+            Err(problem) if problem.is_not_executed() => {
+                return AttemptResult::NotExecuted(problem);
+            }
             Err(problem) => return AttemptResult::Response(problem_response(&problem)),
         };
         if outgoing.unknown && !route.may_resend(outgoing.request) {
-            return AttemptResult::Unknown("The route changed after an attempt that received no response.");
+            return AttemptResult::Unknown(
+                "The route changed after an attempt that received no response.",
+            );
         }
 
-        let alias = route.application().and_then(|application| application.alias(outgoing.request.path));
+        let alias = route
+            .application()
+            .and_then(|application| application.alias(outgoing.request.path));
         match alias.filter(|_| !self.client.is_gateway()) {
             Some(alias) => Box::pin(self.attempt_alias(outgoing, route, alias)).await,
             None => self.attempt_route(outgoing, &route).await,
@@ -69,7 +75,9 @@ impl RequestContext<'_> {
         let mut in_flight = None;
         let compiled = match route.target {
             Target::Application(application) => {
-                let mut result = self.via_instances(outgoing, route, application, &mut in_flight).await;
+                let mut result = self
+                    .via_instances(outgoing, route, application, &mut in_flight)
+                    .await;
                 for gateway in &route.view.applications[application].fallbacks {
                     if self.client.is_gateway()
                         || !matches!(result, AttemptResult::NotExecuted(_))
@@ -90,12 +98,20 @@ impl RequestContext<'_> {
             }
             Target::Backend(backend) => {
                 let unreachable = "The external system cannot be reached.";
-                return Box::pin(self.via(outgoing, route, &route.view.backends[backend], None, unreachable))
-                    .await;
+                return Box::pin(self.via(
+                    outgoing,
+                    route,
+                    &route.view.backends[backend],
+                    None,
+                    unreachable,
+                ))
+                .await;
             }
             Target::Unit(unit) => &route.view.compiled.units[unit],
         };
-        let Some(unit) = route.unit() else { return AttemptResult::Unknown("The route is not known.") };
+        let Some(unit) = route.unit() else {
+            return AttemptResult::Unknown("The route is not known.");
+        };
         if compiled.destination == Destination::Hold {
             return AttemptResult::NotExecuted(problem::unavailable("The unit is moving."));
         }
@@ -106,9 +122,19 @@ impl RequestContext<'_> {
         }
         in_flight = Some(self.worker.in_flight(&unit.shard));
         match &unit.mesh {
-            None => self.via_instances(outgoing, route, compiled.application, &mut in_flight).await,
+            None => {
+                self.via_instances(outgoing, route, compiled.application, &mut in_flight)
+                    .await
+            }
             Some(gateway) => {
-                self.via(outgoing, route, gateway, in_flight, "The unit's home cannot be reached.").await
+                self.via(
+                    outgoing,
+                    route,
+                    gateway,
+                    in_flight,
+                    "The unit's home cannot be reached.",
+                )
+                .await
             }
         }
     }
@@ -124,9 +150,12 @@ impl RequestContext<'_> {
     ) -> AttemptResult {
         match self.exchange(outgoing, route, target).await {
             Ok((head, connection, fully_sent)) => {
-                self.handle_response(outgoing, target, head, connection, fully_sent, in_flight).await
+                self.handle_response(outgoing, target, head, connection, fully_sent, in_flight)
+                    .await
             }
-            Err(ForwardError::Unsent) => AttemptResult::NotExecuted(problem::unavailable(unreachable)),
+            Err(ForwardError::Unsent) => {
+                AttemptResult::NotExecuted(problem::unavailable(unreachable))
+            }
             Err(ForwardError::Sent(reason)) => AttemptResult::Unknown(reason),
             Err(ForwardError::TimedOut) => timed_out(),
             Err(ForwardError::Payload(error)) => AttemptResult::Response(self.bad_payload(error)),
@@ -146,8 +175,10 @@ impl RequestContext<'_> {
             .round_robin(route.is_canary)
             .filter(|i| i.health.as_ref().is_none_or(|health| health.admits()))
         {
-            let track =
-                view.tracks.as_ref().map(|tracks| (&tracks[usize::from(route.is_canary)], Instant::now()));
+            let track = view
+                .tracks
+                .as_ref()
+                .map(|tracks| (&tracks[usize::from(route.is_canary)], Instant::now()));
             let result = self.exchange(outgoing, route, instance).await;
             match (&result, track) {
                 (Ok((head, ..)), Some((shard, at))) => {
@@ -167,7 +198,14 @@ impl RequestContext<'_> {
                         instance.record_success();
                     }
                     return self
-                        .handle_response(outgoing, instance, head, connection, fully_sent, in_flight.take())
+                        .handle_response(
+                            outgoing,
+                            instance,
+                            head,
+                            connection,
+                            fully_sent,
+                            in_flight.take(),
+                        )
                         .await;
                 }
                 Err(ForwardError::Unsent) => instance.record_failure(),
@@ -176,7 +214,9 @@ impl RequestContext<'_> {
                     return AttemptResult::Unknown(reason);
                 }
                 Err(ForwardError::TimedOut) => return timed_out(),
-                Err(ForwardError::Payload(error)) => return AttemptResult::Response(self.bad_payload(error)),
+                Err(ForwardError::Payload(error)) => {
+                    return AttemptResult::Response(self.bad_payload(error));
+                }
             }
         }
         AttemptResult::NotExecuted(problem::unavailable(
@@ -198,7 +238,9 @@ impl RequestContext<'_> {
             match self.exchange_over(idle, outgoing, route, target).await {
                 // A connection closed while idle does not count against the upstream's health.
                 Err((ForwardError::Unsent, _)) => {}
-                Err((ForwardError::Sent(_), true)) if retryable && outgoing.payload.is_replayable() => {
+                Err((ForwardError::Sent(_), true))
+                    if retryable && outgoing.payload.is_replayable() =>
+                {
                     outgoing.unknown |= !outgoing.request.is_read();
                 }
                 other => return other.map_err(|(failed, _)| failed),
@@ -210,7 +252,9 @@ impl RequestContext<'_> {
             tracing::debug!(upstream = %target.address, %error, "cannot connect");
             ForwardError::Unsent
         })?;
-        self.exchange_over(connection, outgoing, route, target).await.map_err(|(failed, _)| failed)
+        self.exchange_over(connection, outgoing, route, target)
+            .await
+            .map_err(|(failed, _)| failed)
     }
 
     /// Sends the request over `connection`. The flag in the error is true if the connection was closed.
@@ -222,10 +266,22 @@ impl RequestContext<'_> {
         target: &Rc<Upstream>,
     ) -> Result<(ResponseHead, Connection, bool), (ForwardError, bool)> {
         self.stats.attempts += 1;
-        outgoing.complete(route.unit().map(|unit| (&unit.headers[..], unit.mesh.is_some())));
+        outgoing.complete(
+            route
+                .unit()
+                .map(|unit| (&unit.headers[..], unit.mesh.is_some())),
+        );
         let method = &outgoing.request.parts.method;
-        let mut exchange = Exchange::new(&mut connection, method, &mut outgoing.head, &mut outgoing.payload);
-        let mut watchdog = Watchdog { last_progress_at: Instant::now(), progress: 0 };
+        let mut exchange = Exchange::new(
+            &mut connection,
+            method,
+            &mut outgoing.head,
+            &mut outgoing.payload,
+        );
+        let mut watchdog = Watchdog {
+            last_progress_at: Instant::now(),
+            progress: 0,
+        };
         let result = loop {
             if let Ok(result) = tokio::time::timeout(TICK, exchange.run()).await {
                 break result.map_err(|error| classify_error(&error, exchange.sent, target));
@@ -249,17 +305,24 @@ impl RequestContext<'_> {
         fully_sent: bool,
         in_flight: Option<InFlight>,
     ) -> AttemptResult {
-        let ResponseHead { status, headers, framing, keep_alive } = head;
+        let ResponseHead {
+            status,
+            headers,
+            framing,
+            keep_alive,
+        } = head;
         let is_switch = status == StatusCode::SWITCHING_PROTOCOLS;
-        let is_long_lived =
-            is_switch || framing == Framing::Chunked && has_media_type(&headers, "text/event-stream");
-        self.client.stall_max.set(self.route.as_ref().and_then(|route| {
-            if is_long_lived {
-                Some(route.stream_idle_max())
-            } else {
-                route.limits.idle_timeout_s.map(seconds)
-            }
-        }));
+        let is_long_lived = is_switch
+            || framing == Framing::Chunked && has_media_type(&headers, "text/event-stream");
+        self.client
+            .stall_max
+            .set(self.route.as_ref().and_then(|route| {
+                if is_long_lived {
+                    Some(route.stream_idle_max())
+                } else {
+                    route.limits.idle_timeout_s.map(seconds)
+                }
+            }));
         if is_switch {
             return self.switch_protocols(outgoing.upgrade, headers, connection);
         }
@@ -284,7 +347,10 @@ impl RequestContext<'_> {
             return AttemptResult::Response(response);
         }
 
-        let is_program_error = response.headers_mut().remove(HEADER_PROGRAM_ERROR).is_some();
+        let is_program_error = response
+            .headers_mut()
+            .remove(HEADER_PROGRAM_ERROR)
+            .is_some();
         if !may_be_retryable(&response) {
             return AttemptResult::Response(response);
         }
@@ -317,7 +383,8 @@ impl RequestContext<'_> {
         self.client.tunnel.replace(Some(connection));
         self.client.on_stream_start();
         let mut response = Response::new(ResponseBody::buffered(Bytes::new()));
-        (*response.status_mut(), *response.headers_mut()) = (StatusCode::SWITCHING_PROTOCOLS, headers);
+        (*response.status_mut(), *response.headers_mut()) =
+            (StatusCode::SWITCHING_PROTOCOLS, headers);
         AttemptResult::Response(response)
     }
 }
@@ -330,7 +397,9 @@ fn timed_out() -> AttemptResult {
 }
 
 fn has_media_type(headers: &HeaderMap, expected: &str) -> bool {
-    headers.get(header::CONTENT_TYPE).is_some_and(|actual| actual.as_bytes().starts_with(expected.as_bytes()))
+    headers
+        .get(header::CONTENT_TYPE)
+        .is_some_and(|actual| actual.as_bytes().starts_with(expected.as_bytes()))
 }
 
 /// Decides whether an upstream problem is retried or returned.
@@ -366,17 +435,22 @@ fn may_be_retryable(response: &Response<ResponseBody>) -> bool {
 }
 
 /// Buffers a small body and parses it as problem details, leaving the response intact.
-async fn read_problem(response: Response<ResponseBody>) -> (Response<ResponseBody>, Option<Problem>) {
+async fn read_problem(
+    response: Response<ResponseBody>,
+) -> (Response<ResponseBody>, Option<Problem>) {
     let (parts, body) = response.into_parts();
-    let small =
-        hyper::body::Body::size_hint(&body).upper().is_some_and(|max| max <= PROBLEM_BYTES_MAX as u64);
+    let small = hyper::body::Body::size_hint(&body)
+        .upper()
+        .is_some_and(|max| max <= PROBLEM_BYTES_MAX as u64);
     if !small {
         return (Response::from_parts(parts, body), None);
     }
     let bytes = match body.as_buffered() {
         Some(bytes) => bytes.clone(),
         None => {
-            match tokio::time::timeout(STALL_MAX, Limited::new(body, PROBLEM_BYTES_MAX).collect()).await {
+            match tokio::time::timeout(STALL_MAX, Limited::new(body, PROBLEM_BYTES_MAX).collect())
+                .await
+            {
                 Ok(Ok(collected)) => collected.to_bytes(),
                 // The partially consumed body cannot be restored.
                 Ok(Err(_)) | Err(_) => Bytes::new(),
@@ -384,7 +458,10 @@ async fn read_problem(response: Response<ResponseBody>) -> (Response<ResponseBod
         }
     };
     let problem = serde_json::from_slice(&bytes).ok();
-    (Response::from_parts(parts, ResponseBody::buffered(bytes)), problem)
+    (
+        Response::from_parts(parts, ResponseBody::buffered(bytes)),
+        problem,
+    )
 }
 
 impl UpstreamRequest<'_> {
@@ -404,7 +481,8 @@ impl UpstreamRequest<'_> {
             Payload::None if self.request.is_read() => out.write_all(b"\r\n"),
             Payload::None => out.write_all(b"content-length: 0\r\n\r\n"),
             Payload::Buffered { bytes: body, .. } => {
-                write!(out, "content-length: {}\r\n\r\n", body.len()).and_then(|()| out.write_all(body))
+                write!(out, "content-length: {}\r\n\r\n", body.len())
+                    .and_then(|()| out.write_all(body))
             }
             Payload::Stream(stream) => match stream.length {
                 Some(length) => write!(out, "content-length: {length}\r\n\r\n"),
@@ -452,10 +530,16 @@ impl Watchdog {
         if exchange.starved && stalled_for >= context.worker.limits.stall_max {
             return Some(ForwardError::Payload(PayloadError::TimedOut));
         }
-        let failed =
-            |reason| if exchange.sent == 0 { ForwardError::Unsent } else { ForwardError::Sent(reason) };
+        let failed = |reason| {
+            if exchange.sent == 0 {
+                ForwardError::Unsent
+            } else {
+                ForwardError::Sent(reason)
+            }
+        };
         let timeout = route.limits.timeout_s.map(seconds);
-        if !exchange.starved && stalled_for >= timeout.unwrap_or(context.worker.limits.first_byte_max)
+        if !exchange.starved
+            && stalled_for >= timeout.unwrap_or(context.worker.limits.first_byte_max)
             || context.started.elapsed() >= TOTAL_MAX + timeout.unwrap_or_default()
         {
             let is_final = timeout.is_some() && exchange.sent > 0;
@@ -466,8 +550,11 @@ impl Watchdog {
             });
         }
         // A former home or a dead instance will not respond, so retry elsewhere if that is safe.
-        let obsolete =
-            context.has_moved(route) || target.health.as_ref().is_some_and(|health| health.is_down());
+        let obsolete = context.has_moved(route)
+            || target
+                .health
+                .as_ref()
+                .is_some_and(|health| health.is_down());
         (retryable && obsolete).then(|| failed("The unit has moved, or the instance is down."))
     }
 }
@@ -475,10 +562,17 @@ impl Watchdog {
 impl RequestContext<'_> {
     /// Whether the unit's epoch has advanced since the request was routed.
     fn has_moved(&self, route: &Route) -> bool {
-        let Target::Unit(unit) = route.target else { return false };
+        let Target::Unit(unit) = route.target else {
+            return false;
+        };
         let original = &route.view.compiled.units[unit];
-        let Some(view) = self.worker.view() else { return false };
-        view.compiled.units.iter().any(|now| now.unit == original.unit && now.epoch > original.epoch)
+        let Some(view) = self.worker.view() else {
+            return false;
+        };
+        view.compiled
+            .units
+            .iter()
+            .any(|now| now.unit == original.unit && now.epoch > original.epoch)
     }
 }
 

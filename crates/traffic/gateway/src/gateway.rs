@@ -59,8 +59,17 @@ impl Sockets {
         let (admin, admin_address) = listen::exclusive(options.admin)?;
         let (clients, clients_address) = listen::shared(options.listen, threads)?;
         let (mesh, mesh_address) = listen::shared(options.mesh, threads)?;
-        let addresses = Addresses { clients: clients_address, mesh: mesh_address, admin: admin_address };
-        Ok(Self { clients, mesh, admin, addresses })
+        let addresses = Addresses {
+            clients: clients_address,
+            mesh: mesh_address,
+            admin: admin_address,
+        };
+        Ok(Self {
+            clients,
+            mesh,
+            admin,
+            addresses,
+        })
     }
 }
 
@@ -77,12 +86,19 @@ impl Gateway {
         let (table, table_rx) = watch::channel(None);
         let (dns_table, dns_table_rx) = watch::channel(None);
         // If a later step fails, dropping `gateway` stops the threads already started.
-        let mut gateway =
-            Self { addresses: sockets.addresses, counts, stop, threads: Vec::new(), event_tx, event_rx };
+        let mut gateway = Self {
+            addresses: sockets.addresses,
+            counts,
+            stop,
+            threads: Vec::new(),
+            event_tx,
+            event_rx,
+        };
         let log = gateway.start_log(&options.access_log, threads)?;
         let certificates = CertificateReloader::open(&options.certificates)?;
         let peers = TlsConfig {
-            clients: (!options.certificates.is_empty()).then(|| certificates.acceptor().with_http2()),
+            clients: (!options.certificates.is_empty())
+                .then(|| certificates.acceptor().with_http2()),
             instances: Connector::new(&options.identity, expect_instances(&options.identity))?,
             gateways: Connector::new(&options.identity, AllowedPeers::roles(&[Role::Gateway]))?,
             mesh: Acceptor::new(
@@ -118,7 +134,11 @@ impl Gateway {
             dns_table: dns_table_rx,
             client: http_client(&options.identity, AllowedPeers::roles(&[Role::Gateway]))?,
         };
-        gateway.threads.push(threads::dns_server(server, stopped.clone(), &gateway.event_tx)?);
+        gateway.threads.push(threads::dns_server(
+            server,
+            stopped.clone(),
+            &gateway.event_tx,
+        )?);
         let background = threads::background(
             link,
             (sockets.admin, admin),
@@ -145,29 +165,53 @@ impl Gateway {
                 log: log.clone(),
                 journal: journal.clone(),
             };
-            gateway.threads.push(threads::worker(config, [clients, mesh], &gateway.event_tx)?);
+            gateway
+                .threads
+                .push(threads::worker(config, [clients, mesh], &gateway.event_tx)?);
         }
-        let Addresses { clients, mesh, admin } = gateway.addresses;
+        let Addresses {
+            clients,
+            mesh,
+            admin,
+        } = gateway.addresses;
         tracing::info!(%clients, %mesh, %admin, threads, "gateway listening");
         Ok(gateway)
     }
 
-    fn start_log(&mut self, log: &AccessLog, threads: usize) -> Result<Option<AccessLogQueue>, Error> {
+    fn start_log(
+        &mut self,
+        log: &AccessLog,
+        threads: usize,
+    ) -> Result<Option<AccessLogQueue>, Error> {
         let result = access_log::open(log, threads).map_err(|source| {
-            let path =
-                if let AccessLog::File(path) = log { path.clone() } else { PathBuf::from("/dev/stdout") };
+            let path = if let AccessLog::File(path) = log {
+                path.clone()
+            } else {
+                PathBuf::from("/dev/stdout")
+            };
             Error::AccessLog { path, source }
         })?;
-        let Some((queue, write)) = result else { return Ok(None) };
-        self.threads.push(threads::spawn("gateway-log", &self.event_tx, write)?);
+        let Some((queue, write)) = result else {
+            return Ok(None);
+        };
+        self.threads
+            .push(threads::spawn("gateway-log", &self.event_tx, write)?);
         Ok(Some(queue))
     }
 
-    fn start_journal(&mut self, path: Option<&Path>, threads: usize) -> Result<Option<JournalQueue>, Error> {
+    fn start_journal(
+        &mut self,
+        path: Option<&Path>,
+        threads: usize,
+    ) -> Result<Option<JournalQueue>, Error> {
         let Some(path) = path else { return Ok(None) };
         let result = response_journal::open(path, threads);
-        let (queue, write) = result.map_err(|source| Error::AccessLog { path: path.to_owned(), source })?;
-        self.threads.push(threads::spawn("gateway-journal", &self.event_tx, write)?);
+        let (queue, write) = result.map_err(|source| Error::AccessLog {
+            path: path.to_owned(),
+            source,
+        })?;
+        self.threads
+            .push(threads::spawn("gateway-journal", &self.event_tx, write)?);
         Ok(Some(queue))
     }
 
@@ -218,9 +262,14 @@ pub fn run(options: Options) -> Result<(), Error> {
             tracing::info!("gateway stopping");
             Ok(())
         }
-        Ok(Event::Signal(Err(source))) => Err(Error::Thread { name: name.to_owned(), source }),
+        Ok(Event::Signal(Err(source))) => Err(Error::Thread {
+            name: name.to_owned(),
+            source,
+        }),
         Ok(Event::ThreadExited(name)) => Err(Error::Stopped { name }),
-        Err(mpsc::RecvError) => Err(Error::Stopped { name: name.to_owned() }),
+        Err(mpsc::RecvError) => Err(Error::Stopped {
+            name: name.to_owned(),
+        }),
     };
     gateway.stop();
     result
@@ -237,5 +286,8 @@ fn expect_instances(identity: &Identity) -> AllowedPeers {
 
 fn http_client(identity: &Identity, expect: AllowedPeers) -> Result<reqwest::Client, Error> {
     let client = dujiang_pki::http_client(identity, expect)?;
-    client.connect_timeout(CONNECT_MAX).build().map_err(Error::Client)
+    client
+        .connect_timeout(CONNECT_MAX)
+        .build()
+        .map_err(Error::Client)
 }

@@ -35,8 +35,12 @@ pub(crate) async fn call(
     let mut headers = vec![httparse::EMPTY_HEADER; 2 * HEADERS_MAX];
     let mut parsed = httparse::Request::new(&mut headers);
     parsed.parse(head)?;
-    let (mut request, mut host) =
-        (Request::builder().method(Method::POST).header(header::TE, "trailers"), "");
+    let (mut request, mut host) = (
+        Request::builder()
+            .method(Method::POST)
+            .header(header::TE, "trailers"),
+        "",
+    );
     for line in &*parsed.headers {
         match HeaderName::from_bytes(line.name.as_bytes())? {
             header::HOST => host = std::str::from_utf8(line.value)?,
@@ -44,9 +48,14 @@ pub(crate) async fn call(
             name => request = request.header(name, HeaderValue::from_bytes(line.value)?),
         }
     }
-    let request = request.uri(format!("http://{host}{}", parsed.path.unwrap_or("/"))).body(body)?;
+    let request = request
+        .uri(format!("http://{host}{}", parsed.path.unwrap_or("/")))
+        .body(body)?;
     let (mut sender, connection) =
         http2::handshake(LocalExecutor, TokioIo::new(tunnel.into_stream())).await?;
     tokio::task::spawn_local(connection);
-    Ok(sender.send_request(request).await?.map(ResponseBody::from_http2))
+    Ok(sender
+        .send_request(request)
+        .await?
+        .map(ResponseBody::from_http2))
 }

@@ -10,7 +10,8 @@ use dujiang_api::canary::HEADER_STABLE;
 use dujiang_service::lock;
 
 use crate::limits::{
-    EJECTION_TIME, PASSIVE_FAILURES, PROBE_DOWN_INTERVAL, PROBE_FAILURES, PROBE_INTERVAL, PROBE_TIMEOUT,
+    EJECTION_TIME, PASSIVE_FAILURES, PROBE_DOWN_INTERVAL, PROBE_FAILURES, PROBE_INTERVAL,
+    PROBE_TIMEOUT,
 };
 
 /// Health of one instance, shared by all threads. Read on every request, written only when something changes.
@@ -108,13 +109,19 @@ pub(crate) struct HealthRegistry {
 impl HealthRegistry {
     pub(crate) fn get_or_insert(&self, address: SocketAddr) -> Arc<Health> {
         let mut instances = lock(&self.instances);
-        instances.entry(address).or_insert_with(|| Arc::new(Health::new())).clone()
+        instances
+            .entry(address)
+            .or_insert_with(|| Arc::new(Health::new()))
+            .clone()
     }
 
     /// All instances.
     pub(crate) fn all(&self) -> Vec<(SocketAddr, Arc<Health>)> {
         let instances = lock(&self.instances);
-        let mut all: Vec<_> = instances.iter().map(|(address, health)| (*address, health.clone())).collect();
+        let mut all: Vec<_> = instances
+            .iter()
+            .map(|(address, health)| (*address, health.clone()))
+            .collect();
         all.sort_by_key(|(address, _)| *address);
         all
     }
@@ -136,7 +143,9 @@ impl HealthRegistry {
     /// Marks exactly these instances as stable, which their probes then tell them.
     pub(crate) fn set_stable(&self, addresses: &[SocketAddr]) {
         for (address, health) in lock(&self.instances).iter() {
-            health.is_stable.store(addresses.contains(address), Ordering::Relaxed);
+            health
+                .is_stable
+                .store(addresses.contains(address), Ordering::Relaxed);
         }
     }
 
@@ -146,7 +155,11 @@ impl HealthRegistry {
 }
 
 /// Probes an instance's readiness until it is removed from the registry.
-pub(crate) async fn probe(registry: Arc<HealthRegistry>, client: reqwest::Client, address: SocketAddr) {
+pub(crate) async fn probe(
+    registry: Arc<HealthRegistry>,
+    client: reqwest::Client,
+    address: SocketAddr,
+) {
     let url = format!("https://{address}/readyz");
     while registry.contains(address) {
         let health = registry.get_or_insert(address);
@@ -155,11 +168,17 @@ pub(crate) async fn probe(registry: Arc<HealthRegistry>, client: reqwest::Client
             request = request.header(HEADER_STABLE, "1");
         }
         let response = request.send().await;
-        let healthy = response.as_ref().is_ok_and(|response| response.status().is_success());
+        let healthy = response
+            .as_ref()
+            .is_ok_and(|response| response.status().is_success());
         if health.record_probe(healthy) {
             tracing::info!(instance = %address, healthy, "instance readiness changed");
         }
-        let delay = if healthy { PROBE_INTERVAL } else { PROBE_DOWN_INTERVAL };
+        let delay = if healthy {
+            PROBE_INTERVAL
+        } else {
+            PROBE_DOWN_INTERVAL
+        };
         tokio::time::sleep(delay).await;
     }
 }
@@ -205,7 +224,10 @@ mod tests {
     #[test]
     fn registry_tracks_routing_table() {
         let registry = HealthRegistry::default();
-        let (a, b) = (SocketAddr::from(([127, 0, 0, 1], 1)), SocketAddr::from(([127, 0, 0, 1], 2)));
+        let (a, b) = (
+            SocketAddr::from(([127, 0, 0, 1], 1)),
+            SocketAddr::from(([127, 0, 0, 1], 2)),
+        );
         assert_eq!(registry.set_instances(&[a]), [a]);
         let before = registry.get_or_insert(a);
         assert_eq!(registry.set_instances(&[a, b]), [b]);

@@ -32,7 +32,10 @@ impl RequestContext<'_> {
                     // Reads have no side effects, so their outcome is never unknown.
                     outgoing.unknown |= !outgoing.request.is_read();
                     let has_budget = || {
-                        self.route.as_ref().and_then(Route::grant).is_none_or(|(_, edge)| edge.try_retry())
+                        self.route
+                            .as_ref()
+                            .and_then(Route::grant)
+                            .is_none_or(|(_, edge)| edge.try_retry())
                     };
                     if !(self.may_resend(outgoing.request) && has_budget()) {
                         break give_up(outgoing, &problem::unknown(reason));
@@ -43,7 +46,9 @@ impl RequestContext<'_> {
             if self.client.is_gateway() || !outgoing.payload.is_replayable() {
                 break give_up(outgoing, &problem);
             }
-            let Ok(route) = self.route(outgoing.request) else { break give_up(outgoing, &problem) };
+            let Ok(route) = self.route(outgoing.request) else {
+                break give_up(outgoing, &problem);
+            };
             if route.unit().is_none() {
                 if !route.has_sidecars() || retry >= KEYLESS_RETRIES_MAX {
                     break give_up(outgoing, &problem);
@@ -64,7 +69,9 @@ impl RequestContext<'_> {
 fn give_up(outgoing: &UpstreamRequest<'_>, problem: &Problem) -> Response<ResponseBody> {
     if outgoing.unknown && problem.is_not_executed() {
         // The last attempt was not executed, but an earlier one may have been.
-        return problem_response(&problem::unknown("An attempt was sent but received no response."));
+        return problem_response(&problem::unknown(
+            "An attempt was sent but received no response.",
+        ));
     }
     problem_response(problem)
 }
@@ -87,11 +94,17 @@ impl Hold {
         problem: Problem,
         retry: u32,
     ) -> Result<(), Problem> {
-        let Some(unit) = route.unit() else { return Err(problem) };
+        let Some(unit) = route.unit() else {
+            return Err(problem);
+        };
         let worker = Rc::clone(context.worker);
         if self.permit.is_none() {
             let full = || problem::overloaded("Too many requests are held for this unit.");
-            self.permit = Some(unit.waiting.enter(worker.limits.held_per_unit_max).ok_or_else(full)?);
+            self.permit = Some(
+                unit.waiting
+                    .enter(worker.limits.held_per_unit_max)
+                    .ok_or_else(full)?,
+            );
             self.shard = Some(unit.shard.clone());
         }
         unit.shard.retries.add(1);
@@ -105,7 +118,11 @@ impl Hold {
             Target::Unit(unit) => route.view.compiled.units[unit].destination == Destination::Hold,
             Target::Application(_) | Target::Backend(_) => false,
         };
-        let delay = if holds { remaining } else { backoff(retry).min(remaining) };
+        let delay = if holds {
+            remaining
+        } else {
+            backoff(retry).min(remaining)
+        };
         let changed = worker.changed.notified();
         if worker.is_current(&route.view) {
             // Retry after a timeout too; the next call checks the deadline.
@@ -116,7 +133,9 @@ impl Hold {
 
     /// Records and returns the hold duration.
     fn finish(self) -> Duration {
-        let Some((since, shard)) = self.since.zip(self.shard) else { return Duration::ZERO };
+        let Some((since, shard)) = self.since.zip(self.shard) else {
+            return Duration::ZERO;
+        };
         let duration = since.elapsed();
         shard.record_hold(duration);
         duration

@@ -37,7 +37,12 @@ pub(crate) async fn serve(
         client.on_request();
         open_streams.update(|count| count + 1);
         serve_stream(
-            Stream { state, connection: client.clone(), open_streams: open_streams.clone(), guard },
+            Stream {
+                state,
+                connection: client.clone(),
+                open_streams: open_streams.clone(),
+                guard,
+            },
             request,
         )
     });
@@ -79,19 +84,31 @@ async fn serve_stream(
         translate_headers(&mut request);
         proxy::serve(worker, stream.state.clone(), request).await?
     } else {
-        problem_response(&problem::overloaded("The gateway has too many open streams."))
+        problem_response(&problem::overloaded(
+            "The gateway has too many open streams.",
+        ))
     };
     Ok(response.map(|body| StreamBody { body, stream }))
 }
 
 /// Adds `Host`, and joins the cookies, as HTTP/1.1 requires (RFC 9113, sections 8.2.3 and 8.3.1).
 fn translate_headers(request: &mut Request<Incoming>) {
-    if let Some(authority) = request.uri().authority().and_then(|it| HeaderValue::from_str(it.as_str()).ok())
+    if let Some(authority) = request
+        .uri()
+        .authority()
+        .and_then(|it| HeaderValue::from_str(it.as_str()).ok())
     {
-        request.headers_mut().entry(header::HOST).or_insert(authority);
+        request
+            .headers_mut()
+            .entry(header::HOST)
+            .or_insert(authority);
     }
-    let cookies: Vec<_> =
-        request.headers().get_all(header::COOKIE).iter().map(HeaderValue::as_bytes).collect();
+    let cookies: Vec<_> = request
+        .headers()
+        .get_all(header::COOKIE)
+        .iter()
+        .map(HeaderValue::as_bytes)
+        .collect();
     if cookies.len() > 1
         && let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..]))
     {
@@ -109,7 +126,10 @@ impl Body for StreamBody {
     type Data = Bytes;
     type Error = io::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         if self.stream.state.poll_closed(cx).is_ready() {
             return Poll::Ready(Some(Err(io::ErrorKind::TimedOut.into())));
         }

@@ -11,14 +11,24 @@ use crate::error::Error;
 const BACKLOG: i32 = 1024;
 
 /// Binds one `SO_REUSEPORT` listener per thread and returns them with the bound address.
-pub(crate) fn shared(address: SocketAddr, threads: usize) -> Result<(Vec<TcpListener>, SocketAddr), Error> {
+pub(crate) fn shared(
+    address: SocketAddr,
+    threads: usize,
+) -> Result<(Vec<TcpListener>, SocketAddr), Error> {
     let failed = |source| Error::Listen { address, source };
     // Bind exclusively first; `SO_REUSEPORT` would silently share the port with a leftover gateway.
     let probe = bind(address, false).map_err(failed)?;
-    let address = probe.local_addr().ok().and_then(|address| address.as_socket()).unwrap_or(address);
+    let address = probe
+        .local_addr()
+        .ok()
+        .and_then(|address| address.as_socket())
+        .unwrap_or(address);
     drop(probe);
     let listeners = (0..threads).map(|_| bind(address, true).and_then(listen));
-    Ok((listeners.collect::<Result<_, _>>().map_err(failed)?, address))
+    Ok((
+        listeners.collect::<Result<_, _>>().map_err(failed)?,
+        address,
+    ))
 }
 
 /// Binds an exclusive listener and returns it with the bound address.
@@ -30,7 +40,11 @@ pub(crate) fn exclusive(address: SocketAddr) -> Result<(TcpListener, SocketAddr)
 }
 
 fn bind(address: SocketAddr, shared: bool) -> io::Result<Socket> {
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+    let socket = Socket::new(
+        Domain::for_address(address),
+        Type::STREAM,
+        Some(Protocol::TCP),
+    )?;
     // Allows binding while connections of a previous process are in TIME_WAIT.
     socket.set_reuse_address(true)?;
     socket.set_reuse_port(shared)?;
@@ -53,7 +67,11 @@ mod tests {
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
         let (listeners, address) = shared(any, 3).unwrap();
         assert_eq!(listeners.len(), 3);
-        assert!(listeners.iter().all(|listener| listener.local_addr().unwrap() == address));
+        assert!(
+            listeners
+                .iter()
+                .all(|listener| listener.local_addr().unwrap() == address)
+        );
         assert!(matches!(shared(address, 2), Err(Error::Listen { .. })));
         assert!(matches!(exclusive(address), Err(Error::Listen { .. })));
         drop(listeners);

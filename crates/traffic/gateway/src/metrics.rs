@@ -50,35 +50,82 @@ type Series = [(Vec<(&'static str, String)>, Vec<Arc<Shard>>)];
 
 impl Collector for Metrics {
     fn encode(&self, mut encoder: DescriptorEncoder) -> Result<(), fmt::Error> {
-        let unrouted = self.counts.threads.iter().map(|thread| thread.unrouted.clone()).collect();
-        let units = self.counts.all().into_iter().map(|(unit, counts)| (unit.to_string(), counts.shards));
+        let unrouted = self
+            .counts
+            .threads
+            .iter()
+            .map(|thread| thread.unrouted.clone())
+            .collect();
+        let units = self
+            .counts
+            .all()
+            .into_iter()
+            .map(|(unit, counts)| (unit.to_string(), counts.shards));
         let units: Vec<_> = units
             .chain([(NO_UNIT.to_owned(), unrouted)])
             .map(|(unit, shards)| (vec![("unit", unit)], shards))
             .collect();
-        let labels = |values| ["caller", "service", "api"].into_iter().zip(values).collect();
+        let labels = |values| {
+            ["caller", "service", "api"]
+                .into_iter()
+                .zip(values)
+                .collect()
+        };
         let edges: Vec<_> = self
             .edges
             .all()
             .into_iter()
             .map(|(values, edge)| (labels(values), edge.shards.clone()))
             .collect();
-        responses(&mut encoder, &units, "requests", "Completed requests by unit and status class.")?;
-        responses(&mut encoder, &edges, "calls", "Requests by caller, application, API and status class.")?;
-        durations(&mut encoder, &edges, "call_duration_seconds", "Time to the response head.", |s| {
-            &s.latency
-        })?;
-        durations(&mut encoder, &units, "request_duration_seconds", "Time to the response head.", |s| {
-            &s.latency
-        })?;
-        durations(&mut encoder, &units, "hold_duration_seconds", "Time requests were held.", |s| &s.holds)?;
+        responses(
+            &mut encoder,
+            &units,
+            "requests",
+            "Completed requests by unit and status class.",
+        )?;
+        responses(
+            &mut encoder,
+            &edges,
+            "calls",
+            "Requests by caller, application, API and status class.",
+        )?;
+        durations(
+            &mut encoder,
+            &edges,
+            "call_duration_seconds",
+            "Time to the response head.",
+            |s| &s.latency,
+        )?;
+        durations(
+            &mut encoder,
+            &units,
+            "request_duration_seconds",
+            "Time to the response head.",
+            |s| &s.latency,
+        )?;
+        durations(
+            &mut encoder,
+            &units,
+            "hold_duration_seconds",
+            "Time requests were held.",
+            |s| &s.holds,
+        )?;
         let mut tracks = Vec::new();
         for (application, counts) in self.canaries.all() {
-            let labels =
-                |track: &str| vec![("service", application.to_string()), ("track", track.to_owned())];
+            let labels = |track: &str| {
+                vec![
+                    ("service", application.to_string()),
+                    ("track", track.to_owned()),
+                ]
+            };
             tracks.extend(TRACKS.map(labels).into_iter().zip(counts.tracks));
         }
-        responses(&mut encoder, &tracks, "rollout_requests", "Responses of stable and canary instances.")?;
+        responses(
+            &mut encoder,
+            &tracks,
+            "rollout_requests",
+            "Responses of stable and canary instances.",
+        )?;
         durations(
             &mut encoder,
             &tracks,
@@ -96,7 +143,12 @@ fn sum(shards: &[Arc<Shard>], field: impl Fn(&Shard) -> u64) -> u64 {
     shards.iter().map(|shard| field(shard)).sum()
 }
 
-fn responses(encoder: &mut DescriptorEncoder, series: &Series, name: &str, help: &str) -> fmt::Result {
+fn responses(
+    encoder: &mut DescriptorEncoder,
+    series: &Series,
+    name: &str,
+    help: &str,
+) -> fmt::Result {
     let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
     for (labels, shards) in series {
         for (class, name) in RESPONSE_CLASSES.into_iter().enumerate() {
@@ -122,7 +174,12 @@ fn durations(
         let buckets: Vec<(f64, u64)> = LATENCY_BOUNDS
             .iter()
             .enumerate()
-            .map(|(bucket, bound)| (*bound, sum(shards, |shard| field(shard).buckets[bucket].get())))
+            .map(|(bucket, bound)| {
+                (
+                    *bound,
+                    sum(shards, |shard| field(shard).buckets[bucket].get()),
+                )
+            })
             .collect();
         let count = buckets.iter().map(|(_, count)| count).sum();
         if count > 0 {
@@ -136,7 +193,10 @@ fn durations(
 }
 
 /// Microseconds as seconds. Sums beyond 2^53 µs (285 years) lose accuracy.
-#[expect(clippy::cast_precision_loss, reason = "a metric of 285 years may be off by a microsecond")]
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "a metric of 285 years may be off by a microsecond"
+)]
 fn seconds(micros: u64) -> f64 {
     micros as f64 / 1e6
 }
@@ -150,23 +210,34 @@ impl Metrics {
                 .encode(family.encode_family(labels)?)?;
         }
         let help = "Longest time a request was held.";
-        let mut family =
-            encoder.encode_descriptor("hold_duration_max_seconds", help, None, MetricType::Gauge)?;
+        let mut family = encoder.encode_descriptor(
+            "hold_duration_max_seconds",
+            help,
+            None,
+            MetricType::Gauge,
+        )?;
         for (labels, shards) in units {
-            let longest = shards.iter().map(|shard| shard.hold_longest_us.get()).max().unwrap_or_default();
+            let longest = shards
+                .iter()
+                .map(|shard| shard.hold_longest_us.get())
+                .max()
+                .unwrap_or_default();
             ConstGauge::new(seconds(longest)).encode(family.encode_family(labels)?)?;
         }
         let all = self.counts.all();
         let help = "Requests waiting for their unit.";
-        let mut family = encoder.encode_descriptor("held_requests", help, None, MetricType::Gauge)?;
+        let mut family =
+            encoder.encode_descriptor("held_requests", help, None, MetricType::Gauge)?;
         for (unit, counts) in &all {
             ConstGauge::new(counts.waiting.get())
                 .encode(family.encode_family(&[("unit", unit.as_str())])?)?;
         }
         let help = "Requests in flight to upstreams.";
-        let mut family = encoder.encode_descriptor("in_flight_requests", help, None, MetricType::Gauge)?;
+        let mut family =
+            encoder.encode_descriptor("in_flight_requests", help, None, MetricType::Gauge)?;
         for (unit, counts) in &all {
-            ConstGauge::new(counts.in_flight()).encode(family.encode_family(&[("unit", unit.as_str())])?)?;
+            ConstGauge::new(counts.in_flight())
+                .encode(family.encode_family(&[("unit", unit.as_str())])?)?;
         }
         Ok(())
     }
@@ -174,36 +245,84 @@ impl Metrics {
     fn threads(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
         type Field = fn(&ThreadCounts) -> &Counter;
         let counters: [(&str, &str, Field); 9] = [
-            ("client_connections_accepted", "Client connections accepted.", |t| &t.connections_total),
-            ("client_connections_expired", "Client connections closed by a timeout.", |t| &t.expired),
-            ("malformed_requests", "Connections closed because of invalid HTTP.", |t| &t.malformed),
-            ("client_tls_handshakes_failed", "Failed TLS handshakes on the client port.", |t| {
-                &t.handshakes_failed
-            }),
-            ("upstream_connections_opened", "Connections to instances and gateways.", |t| &t.upstream_opened),
-            ("upstream_connections_reused", "Requests sent over a pooled connection.", |t| {
-                &t.upstream_reused
-            }),
-            ("access_log_suppressed", "Routine access log entries suppressed by the rate limit.", |t| {
-                &t.log_suppressed
-            }),
-            ("access_log_dropped", "Access log entries dropped by a full queue.", |t| &t.log_dropped),
-            ("response_journal_dropped", "Journal entries dropped by a full queue.", |t| &t.journal_dropped),
+            (
+                "client_connections_accepted",
+                "Client connections accepted.",
+                |t| &t.connections_total,
+            ),
+            (
+                "client_connections_expired",
+                "Client connections closed by a timeout.",
+                |t| &t.expired,
+            ),
+            (
+                "malformed_requests",
+                "Connections closed because of invalid HTTP.",
+                |t| &t.malformed,
+            ),
+            (
+                "client_tls_handshakes_failed",
+                "Failed TLS handshakes on the client port.",
+                |t| &t.handshakes_failed,
+            ),
+            (
+                "upstream_connections_opened",
+                "Connections to instances and gateways.",
+                |t| &t.upstream_opened,
+            ),
+            (
+                "upstream_connections_reused",
+                "Requests sent over a pooled connection.",
+                |t| &t.upstream_reused,
+            ),
+            (
+                "access_log_suppressed",
+                "Routine access log entries suppressed by the rate limit.",
+                |t| &t.log_suppressed,
+            ),
+            (
+                "access_log_dropped",
+                "Access log entries dropped by a full queue.",
+                |t| &t.log_dropped,
+            ),
+            (
+                "response_journal_dropped",
+                "Journal entries dropped by a full queue.",
+                |t| &t.journal_dropped,
+            ),
         ];
-        let total = |field: Field| self.counts.threads.iter().map(|thread| field(thread).get()).sum::<u64>();
+        let total = |field: Field| {
+            self.counts
+                .threads
+                .iter()
+                .map(|thread| field(thread).get())
+                .sum::<u64>()
+        };
         for (name, help, field) in counters {
             let counter = ConstCounter::new(total(field));
             counter.encode(encoder.encode_descriptor(name, help, None, MetricType::Counter)?)?;
         }
         let gauges: [(&str, &str, u64); 4] = [
-            ("client_connections", "Client connections open.", total(|thread| &thread.connections)),
-            ("upstream_connections_idle", "Idle pooled upstream connections.", total(|t| &t.pool_idle)),
+            (
+                "client_connections",
+                "Client connections open.",
+                total(|thread| &thread.connections),
+            ),
+            (
+                "upstream_connections_idle",
+                "Idle pooled upstream connections.",
+                total(|t| &t.pool_idle),
+            ),
             (
                 "table_version",
                 "Oldest routing table version in use by any worker.",
                 self.counts.adopted_by_all().0,
             ),
-            ("table_version_received", "Version of the routing table last received.", self.received()),
+            (
+                "table_version_received",
+                "Version of the routing table last received.",
+                self.received(),
+            ),
         ];
         for (name, help, value) in gauges {
             ConstGauge::new(value).encode(encoder.encode_descriptor(
@@ -217,15 +336,21 @@ impl Metrics {
     }
 
     fn received(&self) -> u64 {
-        self.table.borrow().as_ref().map(|table| table.version.0).unwrap_or_default()
+        self.table
+            .borrow()
+            .as_ref()
+            .map(|table| table.version.0)
+            .unwrap_or_default()
     }
 
     fn instances(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
         let help = "1 if requests are sent to the instance.";
-        let mut family = encoder.encode_descriptor("instance_ready", help, None, MetricType::Gauge)?;
+        let mut family =
+            encoder.encode_descriptor("instance_ready", help, None, MetricType::Gauge)?;
         for (address, health) in self.health.all() {
             let labels = [("instance", address.to_string())];
-            ConstGauge::new(u64::from(health.is_healthy())).encode(family.encode_family(&labels)?)?;
+            ConstGauge::new(u64::from(health.is_healthy()))
+                .encode(family.encode_family(&labels)?)?;
         }
         Ok(())
     }

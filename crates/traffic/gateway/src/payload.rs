@@ -54,7 +54,9 @@ pub(crate) enum PayloadError {
 impl PayloadError {
     /// Distinguishes malformed bodies from truncated ones, which a client may retry.
     fn classify(error: &hyper::Error) -> Self {
-        let cause = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
+        let cause = error
+            .source()
+            .and_then(|cause| cause.downcast_ref::<io::Error>());
         match cause.map(io::Error::kind) {
             Some(io::ErrorKind::InvalidInput | io::ErrorKind::InvalidData) => Self::Malformed,
             _ => Self::Truncated,
@@ -74,7 +76,10 @@ impl BufferBudget {
     fn reserve(&self, bytes: usize) -> Option<Reservation> {
         let remaining = self.0.get().checked_sub(bytes)?;
         self.0.set(remaining);
-        Some(Reservation { budget: self.0.clone(), bytes })
+        Some(Reservation {
+            budget: self.0.clone(),
+            bytes,
+        })
     }
 }
 
@@ -105,16 +110,35 @@ impl Payload {
         if length.is_some_and(|length| length > bytes_max) {
             return Err(PayloadError::TooLarge);
         }
-        let requested = length.map_or(REPLAY_BODY_BYTES_MAX, |n| usize::try_from(n).unwrap_or(usize::MAX));
-        let reservation = if requested > REPLAY_BODY_BYTES_MAX { None } else { budget.reserve(requested) };
-        let stream = |first, rest| {
-            Self::Stream(PayloadStream { first, rest, length, bytes: 0, bytes_max, started: false })
+        let requested = length.map_or(REPLAY_BODY_BYTES_MAX, |n| {
+            usize::try_from(n).unwrap_or(usize::MAX)
+        });
+        let reservation = if requested > REPLAY_BODY_BYTES_MAX {
+            None
+        } else {
+            budget.reserve(requested)
         };
-        let Some(reservation) = reservation else { return Ok(stream(None, body)) };
-        let read =
-            tokio::time::timeout(read_max, buffer(&mut body)).await.map_err(|_| PayloadError::TimedOut)??;
+        let stream = |first, rest| {
+            Self::Stream(PayloadStream {
+                first,
+                rest,
+                length,
+                bytes: 0,
+                bytes_max,
+                started: false,
+            })
+        };
+        let Some(reservation) = reservation else {
+            return Ok(stream(None, body));
+        };
+        let read = tokio::time::timeout(read_max, buffer(&mut body))
+            .await
+            .map_err(|_| PayloadError::TimedOut)??;
         Ok(match read {
-            Read::Complete(bytes) => Self::Buffered { bytes, _reservation: reservation },
+            Read::Complete(bytes) => Self::Buffered {
+                bytes,
+                _reservation: reservation,
+            },
             Read::Partial(bytes) => stream(Some(bytes), body),
         })
     }
@@ -139,7 +163,12 @@ async fn buffer(body: &mut Incoming) -> Result<Read, PayloadError> {
     let mut more = BytesMut::new();
     while let Some(frame) = body.frame().await {
         // Trailers are dropped because servers interpret them inconsistently.
-        let Ok(data) = frame.map_err(|error| PayloadError::classify(&error))?.into_data() else { continue };
+        let Ok(data) = frame
+            .map_err(|error| PayloadError::classify(&error))?
+            .into_data()
+        else {
+            continue;
+        };
         if first.is_empty() && more.is_empty() {
             first = data;
         } else {
@@ -149,15 +178,26 @@ async fn buffer(body: &mut Incoming) -> Result<Read, PayloadError> {
             more.extend_from_slice(&data);
         }
         if first.len().max(more.len()) > REPLAY_BODY_BYTES_MAX {
-            return Ok(Read::Partial(if more.is_empty() { first } else { more.freeze() }));
+            return Ok(Read::Partial(if more.is_empty() {
+                first
+            } else {
+                more.freeze()
+            }));
         }
     }
-    Ok(Read::Complete(if more.is_empty() { first } else { more.freeze() }))
+    Ok(Read::Complete(if more.is_empty() {
+        first
+    } else {
+        more.freeze()
+    }))
 }
 
 impl PayloadStream {
     /// Returns the next chunk, or `None` at the end.
-    pub(crate) fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, PayloadError>> {
+    pub(crate) fn poll_data(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Option<Bytes>, PayloadError>> {
         self.started = true;
         let data = match self.first.take() {
             Some(first) => Some(first),
@@ -174,7 +214,11 @@ impl PayloadStream {
             },
         };
         self.bytes += data.as_ref().map_or(0, |data| data.len() as u64);
-        let result = if self.bytes > self.bytes_max { Err(PayloadError::TooLarge) } else { Ok(data) };
+        let result = if self.bytes > self.bytes_max {
+            Err(PayloadError::TooLarge)
+        } else {
+            Ok(data)
+        };
         Poll::Ready(result)
     }
 }

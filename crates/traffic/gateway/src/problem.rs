@@ -11,7 +11,11 @@ const RETRY_AFTER_S: u32 = 1;
 
 pub(crate) fn from_rejection(rejection: Rejection) -> Problem {
     let problem = Problem::new(rejection.code, rejection.detail);
-    if problem.is_not_executed() { retryable(problem) } else { problem }
+    if problem.is_not_executed() {
+        retryable(problem)
+    } else {
+        problem
+    }
 }
 
 /// Not executed: the unit is temporarily unavailable.
@@ -40,7 +44,9 @@ fn retryable(problem: Problem) -> Problem {
 
 /// Serializes the problem as JSON.
 pub(crate) fn document(problem: &Problem) -> Bytes {
-    serde_json::to_vec(problem).map(Bytes::from).unwrap_or_default()
+    serde_json::to_vec(problem)
+        .map(Bytes::from)
+        .unwrap_or_default()
 }
 
 /// Serializes a complete `Connection: close` response, for use outside hyper.

@@ -59,7 +59,9 @@ pub(crate) async fn serve(
     };
     client.on_response();
     if worker.is_stopping() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
-        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        response
+            .headers_mut()
+            .insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
     if !client.is_gateway() {
         context.stats.written = response.headers_mut().remove(HEADER_WRITTEN);
@@ -70,7 +72,11 @@ pub(crate) async fn serve(
 }
 
 impl RequestContext<'_> {
-    async fn handle(&mut self, request: &ValidRequest<'_>, body: Incoming) -> Response<ResponseBody> {
+    async fn handle(
+        &mut self,
+        request: &ValidRequest<'_>,
+        body: Incoming,
+    ) -> Response<ResponseBody> {
         let route = match self.admit(request) {
             Ok(route) => route,
             Err(problem) => return self.reject_unread(&problem, &body),
@@ -86,12 +92,16 @@ impl RequestContext<'_> {
             )
             .await
             {
-                Ok(payload) => self.forward(&mut self.outgoing(request, &route, payload)).await,
+                Ok(payload) => {
+                    self.forward(&mut self.outgoing(request, &route, payload))
+                        .await
+                }
                 Err(error) => self.bad_payload(error),
             }
         };
-        if let Some(sunset) =
-            route.grant().and_then(|(grant, _)| HeaderValue::from_str(grant.sunset.as_ref()?).ok())
+        if let Some(sunset) = route
+            .grant()
+            .and_then(|(grant, _)| HeaderValue::from_str(grant.sunset.as_ref()?).ok())
         {
             response.headers_mut().insert("sunset", sunset);
         }
@@ -101,8 +111,13 @@ impl RequestContext<'_> {
     /// Routes the request, and applies the checks that are not repeated for a retry.
     fn admit(&mut self, request: &ValidRequest<'_>) -> Result<Route, Problem> {
         let route = self.route(request)?;
-        if (self.client.is_external || route.grant.is_some()) && is_internal_path(request.parts.uri.path()) {
-            return Err(Problem::new(Code::RouteUnknown, "This path is not served on the client port."));
+        if (self.client.is_external || route.grant.is_some())
+            && is_internal_path(request.parts.uri.path())
+        {
+            return Err(Problem::new(
+                Code::RouteUnknown,
+                "This path is not served on the client port.",
+            ));
         }
         if request.parts.headers.contains_key(HEADER_AT_LEAST_ONCE) && !route.may_resend(request) {
             return Err(Problem::new(
@@ -110,9 +125,13 @@ impl RequestContext<'_> {
                 "A message can arrive twice. Deduplicate by Idempotency-Key, and set `deduplicates: true` on the route.",
             ));
         }
-        if route.grant().is_some_and(|(grant, edge)| !edge.admit(grant.requests_per_second, self.started)) {
+        if route
+            .grant()
+            .is_some_and(|(grant, edge)| !edge.admit(grant.requests_per_second, self.started))
+        {
             return Err(
-                Problem::new(Code::RateLimited, "Slow down, or request a higher limit.").with_retry_after(1)
+                Problem::new(Code::RateLimited, "Slow down, or request a higher limit.")
+                    .with_retry_after(1),
             );
         }
         Ok(route)
@@ -133,15 +152,29 @@ impl RequestContext<'_> {
         body: Incoming,
     ) -> Response<ResponseBody> {
         if !route.has_sidecars() {
-            return problem_response(&Problem::new(Code::RouteUnknown, "This path does not serve gRPC."));
+            return problem_response(&Problem::new(
+                Code::RouteUnknown,
+                "This path does not serve gRPC.",
+            ));
         }
         let mut outgoing = self.outgoing(request, route, Payload::None);
         let response = self.forward(&mut outgoing).await;
-        let Some(tunnel) = self.client.tunnel.take() else { return response };
-        match tokio::time::timeout(route.stream_idle_max(), grpc::call(tunnel, &outgoing.head, body)).await {
+        let Some(tunnel) = self.client.tunnel.take() else {
+            return response;
+        };
+        match tokio::time::timeout(
+            route.stream_idle_max(),
+            grpc::call(tunnel, &outgoing.head, body),
+        )
+        .await
+        {
             Ok(Ok(response)) => response,
-            Ok(Err(error)) => problem_response(&problem::unknown(&format!("The gRPC call failed: {error}."))),
-            Err(_) => problem_response(&problem::unknown("Timed out waiting for the upstream response.")),
+            Ok(Err(error)) => problem_response(&problem::unknown(&format!(
+                "The gRPC call failed: {error}."
+            ))),
+            Err(_) => problem_response(&problem::unknown(
+                "Timed out waiting for the upstream response.",
+            )),
         }
     }
 
@@ -154,15 +187,30 @@ impl RequestContext<'_> {
         let origin = if self.client.is_gateway() {
             Origin::Gateway
         } else {
-            let (address, is_external) = (self.client.peer.ip().to_string(), self.client.is_external);
-            Origin::Client { address, is_external, has_api_key: is_external && route.grant.is_some() }
+            let (address, is_external) =
+                (self.client.peer.ip().to_string(), self.client.is_external);
+            Origin::Client {
+                address,
+                is_external,
+                has_api_key: is_external && route.grant.is_some(),
+            }
         };
         let mut head = Vec::with_capacity(HEAD_BYTES_TYPICAL);
         request.write(&mut head, &origin, &self.trace, route.customer.as_ref());
-        let upgrade = request.upgrade(self.client.is_gateway()).filter(|_| matches!(payload, Payload::None));
-        let caller = route.grant().map(|(grant, _)| &grant.caller).or(self.client.application.get());
+        let upgrade = request
+            .upgrade(self.client.is_gateway())
+            .filter(|_| matches!(payload, Payload::None));
+        let caller = route
+            .grant()
+            .map(|(grant, _)| &grant.caller)
+            .or(self.client.application.get());
         for (name, value) in [
-            (HEADER_SERVICE, route.application().map(|application| application.id.as_str())),
+            (
+                HEADER_SERVICE,
+                route
+                    .application()
+                    .map(|application| application.id.as_str()),
+            ),
             (HEADER_CALLER, caller.map(String::as_str)),
             ("connection", upgrade.map(|_| "upgrade")),
             ("upgrade", upgrade),
@@ -171,7 +219,14 @@ impl RequestContext<'_> {
                 line(&mut head, name.as_bytes(), value.as_bytes());
             }
         }
-        UpstreamRequest { request, head_len: head.len(), head, payload, upgrade, unknown: false }
+        UpstreamRequest {
+            request,
+            head_len: head.len(),
+            head,
+            payload,
+            upgrade,
+            unknown: false,
+        }
     }
 
     /// Rejects a request whose body has not been read.
@@ -190,17 +245,27 @@ impl RequestContext<'_> {
         shard.record_response(status.as_u16(), duration);
         // Mesh requests are counted by the first gateway.
         if !self.client.is_gateway()
-            && let Some(Route { view, target: Target::Unit(unit), .. }) = &self.route
+            && let Some(Route {
+                view,
+                target: Target::Unit(unit),
+                ..
+            }) = &self.route
         {
             let epoch = view.compiled.units[*unit].epoch;
             shard.record_client_response(status.as_u16());
-            shard.cutover.record_response(epoch, status.as_u16(), self.stats.held, cutover::wall_us);
+            shard.cutover.record_response(
+                epoch,
+                status.as_u16(),
+                self.stats.held,
+                cutover::wall_us,
+            );
         }
         let edge = self.route.as_ref().and_then(|route| {
             let anonymous = || {
                 Some(
-                    &route.view.applications[route.application.filter(|_| self.client.is_external)?]
-                        .anonymous,
+                    &route.view.applications
+                        [route.application.filter(|_| self.client.is_external)?]
+                    .anonymous,
                 )
             };
             route.grant().map(|(_, edge)| edge).or_else(anonymous)
@@ -249,23 +314,49 @@ impl RequestContext<'_> {
 
     /// Journals the response to an idempotent write. Mesh requests are journaled by the first gateway.
     fn journal(&self, request: &request::Parts, status: StatusCode) {
-        let Some(journal) = self.worker.journal.as_ref().filter(|_| !self.client.is_gateway()) else {
+        let Some(journal) = self
+            .worker
+            .journal
+            .as_ref()
+            .filter(|_| !self.client.is_gateway())
+        else {
             return;
         };
-        let Some(Route { view, target: Target::Unit(unit), .. }) = &self.route else { return };
+        let Some(Route {
+            view,
+            target: Target::Unit(unit),
+            ..
+        }) = &self.route
+        else {
+            return;
+        };
         if request.method.is_safe() {
             return;
         }
-        let key = request.headers.get(HEADER_IDEMPOTENCY_KEY).and_then(|key| key.to_str().ok());
-        let (Some(key), Some(unit)) = (key, view.compiled.units.get(*unit)) else { return };
-        let scope = self.stats.key_scope.as_ref().and_then(|scope| scope.to_str().ok());
+        let key = request
+            .headers
+            .get(HEADER_IDEMPOTENCY_KEY)
+            .and_then(|key| key.to_str().ok());
+        let (Some(key), Some(unit)) = (key, view.compiled.units.get(*unit)) else {
+            return;
+        };
+        let scope = self
+            .stats
+            .key_scope
+            .as_ref()
+            .and_then(|scope| scope.to_str().ok());
         let entry = JournalEntry {
             at: SystemTime::now(),
             unit: unit.unit.clone(),
             epoch: unit.epoch,
             key: scope.map_or_else(|| key.to_owned(), |scope| scoped_key(scope, key)),
             status: status.as_u16(),
-            written: self.stats.written.as_ref().and_then(|ids| ids.to_str().ok()).map(str::to_owned),
+            written: self
+                .stats
+                .written
+                .as_ref()
+                .and_then(|ids| ids.to_str().ok())
+                .map(str::to_owned),
         };
         if !journal.write(entry) {
             self.worker.counts.journal_dropped.add(1);

@@ -102,12 +102,16 @@ impl ResponseBody {
 
 impl StreamedResponse {
     fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Option<io::Result<Bytes>>> {
-        let Some(connection) = &mut self.connection else { return Poll::Ready(None) };
+        let Some(connection) = &mut self.connection else {
+            return Poll::Ready(None);
+        };
         loop {
             match &mut self.remaining {
                 Remaining::Nothing => break,
                 Remaining::Bytes(remaining) if !connection.buffer.is_empty() => {
-                    let take = usize::try_from(*remaining).unwrap_or(usize::MAX).min(connection.buffer.len());
+                    let take = usize::try_from(*remaining)
+                        .unwrap_or(usize::MAX)
+                        .min(connection.buffer.len());
                     *remaining -= take as u64;
                     let data = connection.buffer.split_to(take).freeze();
                     if *remaining == 0 {
@@ -150,7 +154,10 @@ impl Body for ResponseBody {
     type Data = Bytes;
     type Error = io::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         let frame = match &mut self.0 {
             Inner::Buffered(bytes) if bytes.is_empty() => None,
             Inner::Buffered(bytes) => Some(Ok(Frame::data(std::mem::take(bytes)))),
@@ -201,7 +208,10 @@ pub(crate) fn problem_response(problem: &Problem) -> Response<ResponseBody> {
     *response.status_mut() =
         StatusCode::from_u16(problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(PROBLEM_MEDIA_TYPE));
+    headers.insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static(PROBLEM_MEDIA_TYPE),
+    );
     if let Some(seconds) = problem.retry_after {
         headers.insert(header::RETRY_AFTER, HeaderValue::from(seconds));
     }

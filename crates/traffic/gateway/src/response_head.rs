@@ -82,11 +82,15 @@ fn sanitize(
     head: &Bytes,
     raw: &[httparse::Header<'_>],
 ) -> Result<ResponseHead, ResponseError> {
-    let mut framing_headers = FramingHeaders { keep_alive: minor == 1, ..FramingHeaders::default() };
+    let mut framing_headers = FramingHeaders {
+        keep_alive: minor == 1,
+        ..FramingHeaders::default()
+    };
     let mut headers = HeaderMap::with_capacity(raw.len());
     let mut connection: Option<Bytes> = None;
     for header in raw {
-        let name = HeaderName::from_bytes(header.name.as_bytes()).map_err(|_| ResponseError::Malformed)?;
+        let name =
+            HeaderName::from_bytes(header.name.as_bytes()).map_err(|_| ResponseError::Malformed)?;
         let value = head.slice_ref(header.value);
         match name {
             header::CONTENT_LENGTH => framing_headers.length(&value)?,
@@ -100,7 +104,8 @@ fn sanitize(
             }
             name if is_hop_by_hop(&name) => {}
             name => {
-                let value = HeaderValue::from_maybe_shared(value).map_err(|_| ResponseError::Malformed)?;
+                let value =
+                    HeaderValue::from_maybe_shared(value).map_err(|_| ResponseError::Malformed)?;
                 headers.append(name, value);
             }
         }
@@ -111,7 +116,8 @@ fn sanitize(
     let bodiless = *method == Method::HEAD || matches!(status.as_u16(), 101 | 204 | 304);
     let framing = match (bodiless, framing_headers.chunked, framing_headers.length) {
         (true, ..) => {
-            if let (Some(length), true) = (framing_headers.length, status != StatusCode::NO_CONTENT) {
+            if let (Some(length), true) = (framing_headers.length, status != StatusCode::NO_CONTENT)
+            {
                 headers.insert(header::CONTENT_LENGTH, HeaderValue::from(length));
             }
             Framing::None
@@ -121,7 +127,12 @@ fn sanitize(
         (false, false, Some(length)) => Framing::Length(length),
         (false, ..) => return Err(ResponseError::Framing),
     };
-    Ok(ResponseHead { status, headers, framing, keep_alive: framing_headers.keep_alive })
+    Ok(ResponseHead {
+        status,
+        headers,
+        framing,
+        keep_alive: framing_headers.keep_alive,
+    })
 }
 
 /// Accumulated framing and connection headers.
@@ -134,8 +145,12 @@ struct FramingHeaders {
 
 impl FramingHeaders {
     fn length(&mut self, value: &[u8]) -> Result<(), ResponseError> {
-        let digits = std::str::from_utf8(value).ok().filter(|text| text.bytes().all(|b| b.is_ascii_digit()));
-        let length = digits.and_then(|text| text.parse().ok()).ok_or(ResponseError::Framing)?;
+        let digits = std::str::from_utf8(value)
+            .ok()
+            .filter(|text| text.bytes().all(|b| b.is_ascii_digit()));
+        let length = digits
+            .and_then(|text| text.parse().ok())
+            .ok_or(ResponseError::Framing)?;
         if self.length.is_some_and(|before| before != length) {
             return Err(ResponseError::Framing);
         }
@@ -174,20 +189,34 @@ mod tests {
 
     #[test]
     fn consumes_head_and_leaves_body() {
-        let mut input = BytesMut::from(&b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nX: y\r\n\r\nhi"[..]);
+        let mut input =
+            BytesMut::from(&b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nX: y\r\n\r\nhi"[..]);
         let head = take_head(&mut input, &Method::GET).unwrap().unwrap();
-        assert_eq!((head.status, head.framing, head.keep_alive), (StatusCode::OK, Framing::Length(2), true));
+        assert_eq!(
+            (head.status, head.framing, head.keep_alive),
+            (StatusCode::OK, Framing::Length(2), true)
+        );
         assert_eq!(head.headers.len(), 1);
         assert_eq!(&input[..], b"hi");
-        assert!(take("HTTP/1.1 200 OK\r\nContent-Le", &Method::GET).unwrap().is_none());
+        assert!(
+            take("HTTP/1.1 200 OK\r\nContent-Le", &Method::GET)
+                .unwrap()
+                .is_none()
+        );
     }
 
     #[test]
     fn skips_interim_responses() {
         let text = "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nlink: x\r\n\r\nHTTP/1.1 204 No Content\r\n\r\n";
-        assert_eq!(take(text, &Method::POST).unwrap().unwrap().status, StatusCode::NO_CONTENT);
+        assert_eq!(
+            take(text, &Method::POST).unwrap().unwrap().status,
+            StatusCode::NO_CONTENT
+        );
         let switching = "HTTP/1.1 101 Switching Protocols\r\nupgrade: x\r\n\r\n";
-        assert_eq!(take(switching, &Method::GET).unwrap().unwrap().status, StatusCode::SWITCHING_PROTOCOLS);
+        assert_eq!(
+            take(switching, &Method::GET).unwrap().unwrap().status,
+            StatusCode::SWITCHING_PROTOCOLS
+        );
     }
 
     #[test]
@@ -196,7 +225,13 @@ mod tests {
                     proxy-authenticate: x\r\nupgrade: h2c\r\ntrailer: y\r\nx-open: 2\r\n\r\n";
         let head = take(text, &Method::GET).unwrap().unwrap();
         assert!(!head.keep_alive);
-        assert_eq!(head.headers.keys().map(HeaderName::as_str).collect::<Vec<_>>(), ["x-open"]);
+        assert_eq!(
+            head.headers
+                .keys()
+                .map(HeaderName::as_str)
+                .collect::<Vec<_>>(),
+            ["x-open"]
+        );
     }
 
     #[test]
@@ -214,30 +249,56 @@ mod tests {
             "transfer-encoding: chunked\r\ntransfer-encoding: chunked\r\n",
             "transfer-encoding: identity\r\n",
         ] {
-            assert_eq!(framing(&format!("{start}{bad}\r\n")), Err(ResponseError::Framing), "{bad:?}");
+            assert_eq!(
+                framing(&format!("{start}{bad}\r\n")),
+                Err(ResponseError::Framing),
+                "{bad:?}"
+            );
         }
         assert_eq!(
             framing("HTTP/1.0 200 OK\r\ntransfer-encoding: chunked\r\n\r\n"),
             Err(ResponseError::Framing)
         );
         assert_eq!(
-            framing(&format!("{start}content-length: 3\r\ncontent-length: 3\r\n\r\n")),
+            framing(&format!(
+                "{start}content-length: 3\r\ncontent-length: 3\r\n\r\n"
+            )),
             Ok(Framing::Length(3))
         );
-        assert_eq!(framing(&format!("{start}Transfer-Encoding: Chunked\r\n\r\n")), Ok(Framing::Chunked));
+        assert_eq!(
+            framing(&format!("{start}Transfer-Encoding: Chunked\r\n\r\n")),
+            Ok(Framing::Chunked)
+        );
     }
 
     #[test]
     fn bodiless_response_keeps_content_length() {
-        let head = take("HTTP/1.1 200 OK\r\ncontent-length: 10\r\n\r\n", &Method::HEAD).unwrap().unwrap();
+        let head = take(
+            "HTTP/1.1 200 OK\r\ncontent-length: 10\r\n\r\n",
+            &Method::HEAD,
+        )
+        .unwrap()
+        .unwrap();
         assert_eq!(
-            (head.framing, head.headers[header::CONTENT_LENGTH].as_bytes()),
+            (
+                head.framing,
+                head.headers[header::CONTENT_LENGTH].as_bytes()
+            ),
             (Framing::None, &b"10"[..])
         );
-        let head = take("HTTP/1.1 304 Not Modified\r\netag: \"1\"\r\n\r\n", &Method::GET).unwrap().unwrap();
+        let head = take(
+            "HTTP/1.1 304 Not Modified\r\netag: \"1\"\r\n\r\n",
+            &Method::GET,
+        )
+        .unwrap()
+        .unwrap();
         assert_eq!(head.framing, Framing::None);
-        let head =
-            take("HTTP/1.1 204 No Content\r\ncontent-length: 0\r\n\r\n", &Method::GET).unwrap().unwrap();
+        let head = take(
+            "HTTP/1.1 204 No Content\r\ncontent-length: 0\r\n\r\n",
+            &Method::GET,
+        )
+        .unwrap()
+        .unwrap();
         assert!(head.headers.is_empty());
     }
 
@@ -256,10 +317,25 @@ mod tests {
 
     #[test]
     fn rejects_oversized_head() {
-        let long = format!("HTTP/1.1 200 OK\r\nx: {}", "a".repeat(RESPONSE_HEAD_BYTES_MAX));
-        assert_eq!(take(&long, &Method::GET).unwrap_err(), ResponseError::TooLarge);
-        let many = format!("HTTP/1.1 200 OK\r\n{}\r\n", "a: b\r\n".repeat(HEADERS_MAX + 1));
-        assert_eq!(take(&many, &Method::GET).unwrap_err(), ResponseError::TooLarge);
-        assert_eq!(take("garbage\r\n\r\n", &Method::GET).unwrap_err(), ResponseError::Malformed);
+        let long = format!(
+            "HTTP/1.1 200 OK\r\nx: {}",
+            "a".repeat(RESPONSE_HEAD_BYTES_MAX)
+        );
+        assert_eq!(
+            take(&long, &Method::GET).unwrap_err(),
+            ResponseError::TooLarge
+        );
+        let many = format!(
+            "HTTP/1.1 200 OK\r\n{}\r\n",
+            "a: b\r\n".repeat(HEADERS_MAX + 1)
+        );
+        assert_eq!(
+            take(&many, &Method::GET).unwrap_err(),
+            ResponseError::TooLarge
+        );
+        assert_eq!(
+            take("garbage\r\n\r\n", &Method::GET).unwrap_err(),
+            ResponseError::Malformed
+        );
     }
 }

@@ -44,7 +44,10 @@ impl JournalQueue {
 }
 
 /// Opens the journal. The returned writer runs until the last queue handle is dropped.
-pub(crate) fn open(path: &Path, threads: usize) -> io::Result<(JournalQueue, impl FnOnce() + Send + use<>)> {
+pub(crate) fn open(
+    path: &Path,
+    threads: usize,
+) -> io::Result<(JournalQueue, impl FnOnce() + Send + use<>)> {
     let mut journal = Journal::open(path)?;
     let (sender, receiver) = sync_channel(JOURNAL_QUEUE * threads);
     Ok((JournalQueue(sender), move || journal.write_all(&receiver)))
@@ -65,7 +68,12 @@ impl Journal {
         }
         let file = OpenOptions::new().create(true).append(true).open(path)?;
         let bytes = file.metadata()?.len();
-        Ok(Self { path: path.to_owned(), file, bytes, failing: false })
+        Ok(Self {
+            path: path.to_owned(),
+            file,
+            bytes,
+            failing: false,
+        })
     }
 
     fn write_all(&mut self, entries: &Receiver<JournalEntry>) {
@@ -98,7 +106,9 @@ impl Journal {
 
 fn line(entry: &JournalEntry) -> String {
     let record = ResponseRecord {
-        at: Timestamp::try_from(entry.at).unwrap_or_default().to_string(),
+        at: Timestamp::try_from(entry.at)
+            .unwrap_or_default()
+            .to_string(),
         unit: entry.unit.clone(),
         epoch: entry.epoch,
         key: entry.key.clone(),
@@ -133,12 +143,18 @@ mod tests {
         writer.join().unwrap();
         let text = fs::read_to_string(&path).unwrap();
         let record: ResponseRecord = serde_json::from_str(text.trim_end()).unwrap();
-        assert_eq!((record.key.as_str(), record.status, record.epoch), ("a\"\n", 201, Epoch(3)));
+        assert_eq!(
+            (record.key.as_str(), record.status, record.epoch),
+            ("a\"\n", 201, Epoch(3))
+        );
 
         let mut journal = Journal::open(&path).unwrap();
         journal.bytes = FILE_BYTES_MAX;
         journal.append("next\n").unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "next\n");
-        assert_eq!(fs::read_to_string(path.with_extension(ROTATED_EXTENSION)).unwrap(), text);
+        assert_eq!(
+            fs::read_to_string(path.with_extension(ROTATED_EXTENSION)).unwrap(),
+            text
+        );
     }
 }

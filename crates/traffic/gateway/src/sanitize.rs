@@ -5,8 +5,8 @@
 
 use dujiang_api::Code;
 use dujiang_api::protocol::{
-    HEADER_API_KEY, HEADER_CALLER, HEADER_EPOCH, HEADER_HOP, HEADER_IDEMPOTENCY_KEY, HEADER_SERVICE,
-    HEADER_UNIT, UPGRADE_TUNNEL,
+    HEADER_API_KEY, HEADER_CALLER, HEADER_EPOCH, HEADER_HOP, HEADER_IDEMPOTENCY_KEY,
+    HEADER_SERVICE, HEADER_UNIT, UPGRADE_TUNNEL,
 };
 use dujiang_routing::canary::{BAGGAGE_KEY, Customer};
 use dujiang_routing::{HeaderText, Rejection};
@@ -38,13 +38,23 @@ pub(crate) fn nominated(value: &[u8]) -> impl Iterator<Item = HeaderName> + '_ {
     value
         .split(|b| *b == b',')
         .map(<[u8]>::trim_ascii)
-        .filter(|token| !token.eq_ignore_ascii_case(b"close") && !token.eq_ignore_ascii_case(b"keep-alive"))
+        .filter(|token| {
+            !token.eq_ignore_ascii_case(b"close") && !token.eq_ignore_ascii_case(b"keep-alive")
+        })
         .filter_map(|token| HeaderName::from_bytes(token).ok())
-        .filter(|name| !matches!(*name, header::HOST | header::CONTENT_LENGTH | header::TRANSFER_ENCODING))
+        .filter(|name| {
+            !matches!(
+                *name,
+                header::HOST | header::CONTENT_LENGTH | header::TRANSFER_ENCODING
+            )
+        })
 }
 
 fn invalid<T>(detail: &'static str) -> Result<T, Rejection> {
-    Err(Rejection { code: Code::RequestInvalid, detail })
+    Err(Rejection {
+        code: Code::RequestInvalid,
+        detail,
+    })
 }
 
 /// A request that passed validation.
@@ -73,7 +83,11 @@ impl<'r> ValidRequest<'r> {
         check_coding(&parts.headers)?;
         let lines = parts.headers.get_all(header::CONNECTION).into_iter();
         let nominated = lines.flat_map(|line| nominated(line.as_bytes())).collect();
-        Ok(Self { parts, path, nominated })
+        Ok(Self {
+            parts,
+            path,
+            nominated,
+        })
     }
 
     /// A header as the instance will see it.
@@ -92,12 +106,17 @@ impl<'r> ValidRequest<'r> {
     }
 
     pub(crate) fn is_read(&self) -> bool {
-        matches!(self.parts.method, Method::GET | Method::HEAD | Method::OPTIONS)
+        matches!(
+            self.parts.method,
+            Method::GET | Method::HEAD | Method::OPTIONS
+        )
     }
 
     /// The text of a header that occurs once.
     pub(crate) fn text(&self, name: &str) -> Option<&'r str> {
-        let HeaderText::One(value) = self.header(name) else { return None };
+        let HeaderText::One(value) = self.header(name) else {
+            return None;
+        };
         std::str::from_utf8(value).ok()
     }
 
@@ -118,10 +137,15 @@ impl<'r> ValidRequest<'r> {
             return None;
         }
         match self.parts.headers.get(header::UPGRADE)?.as_bytes() {
-            protocol if protocol.eq_ignore_ascii_case(b"websocket") && self.parts.method == Method::GET => {
+            protocol
+                if protocol.eq_ignore_ascii_case(b"websocket")
+                    && self.parts.method == Method::GET =>
+            {
                 Some("websocket")
             }
-            protocol => (is_from_gateway && protocol == UPGRADE_TUNNEL.as_bytes()).then_some(UPGRADE_TUNNEL),
+            protocol => {
+                (is_from_gateway && protocol == UPGRADE_TUNNEL.as_bytes()).then_some(UPGRADE_TUNNEL)
+            }
         }
     }
 
@@ -149,7 +173,11 @@ impl<'r> ValidRequest<'r> {
         }
         if !host {
             // HTTP/1.0 may omit Host, but the upstream request is HTTP/1.1.
-            let authority = self.parts.uri.authority().map_or("", http::uri::Authority::as_str);
+            let authority = self
+                .parts
+                .uri
+                .authority()
+                .map_or("", http::uri::Authority::as_str);
             line(out, b"host", authority.as_bytes());
         }
         line(out, TRACEPARENT.as_bytes(), trace.header());
@@ -161,7 +189,9 @@ impl<'r> ValidRequest<'r> {
             let others = members
                 .map(str::trim)
                 .filter(|member| !member.is_empty() && !member.starts_with(BAGGAGE_KEY));
-            let baggage = others.fold(customer.to_string(), |baggage, member| baggage + "," + member);
+            let baggage = others.fold(customer.to_string(), |baggage, member| {
+                baggage + "," + member
+            });
             line(out, BAGGAGE.as_bytes(), baggage.as_bytes());
         }
         if let Origin::Client { address, .. } = origin {
@@ -174,11 +204,26 @@ impl<'r> ValidRequest<'r> {
             return true;
         }
         let text = name.as_str();
-        let reserved = matches!(text, HEADER_UNIT | HEADER_EPOCH | HEADER_HOP | HEADER_SERVICE | TRACEPARENT)
-            || text == "tracestate" && !trace.is_remote
-            || matches!(origin, Origin::Client { .. }) && (is_proxy_header(text) || text == HEADER_CALLER)
-            || matches!(origin, Origin::Client { has_api_key: true, .. }) && text == HEADER_API_KEY
-            || matches!(origin, Origin::Client { is_external: true, .. }) && text.starts_with("dujiang-");
+        let reserved = matches!(
+            text,
+            HEADER_UNIT | HEADER_EPOCH | HEADER_HOP | HEADER_SERVICE | TRACEPARENT
+        ) || text == "tracestate" && !trace.is_remote
+            || matches!(origin, Origin::Client { .. })
+                && (is_proxy_header(text) || text == HEADER_CALLER)
+            || matches!(
+                origin,
+                Origin::Client {
+                    has_api_key: true,
+                    ..
+                }
+            ) && text == HEADER_API_KEY
+            || matches!(
+                origin,
+                Origin::Client {
+                    is_external: true,
+                    ..
+                }
+            ) && text.starts_with("dujiang-");
         reserved || self.nominated.contains(name)
     }
 }

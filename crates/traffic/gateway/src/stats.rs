@@ -44,7 +44,10 @@ pub(crate) struct Histogram {
 impl Histogram {
     pub(crate) fn add(&self, duration: Duration) {
         let seconds = duration.as_secs_f64();
-        let bucket = LATENCY_BOUNDS.iter().position(|bound| seconds <= *bound).unwrap_or_default();
+        let bucket = LATENCY_BOUNDS
+            .iter()
+            .position(|bound| seconds <= *bound)
+            .unwrap_or_default();
         self.buckets[bucket].add(1);
         self.sum_us.add(micros(duration));
     }
@@ -83,7 +86,8 @@ impl Shard {
 
     pub(crate) fn record_hold(&self, duration: Duration) {
         self.holds.add(duration);
-        self.hold_longest_us.set(self.hold_longest_us.get().max(micros(duration)));
+        self.hold_longest_us
+            .set(self.hold_longest_us.get().max(micros(duration)));
     }
 }
 
@@ -96,7 +100,10 @@ pub(crate) struct InFlight {
 impl InFlight {
     pub(crate) fn new(shard: &Arc<Shard>, drained: &Arc<ReportTrigger>) -> Self {
         shard.in_flight.add(1);
-        Self { shard: shard.clone(), drained: drained.clone() }
+        Self {
+            shard: shard.clone(),
+            drained: drained.clone(),
+        }
     }
 }
 
@@ -121,7 +128,9 @@ impl HoldQueue {
     /// Acquires a permit unless `max` requests are already held.
     pub(crate) fn enter(self: &Arc<Self>, max: u64) -> Option<HoldPermit> {
         let enter = |now| (now < max).then_some(now + 1);
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, enter).ok()?;
+        self.0
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, enter)
+            .ok()?;
         Some(HoldPermit(self.clone()))
     }
 }
@@ -194,7 +203,11 @@ pub(crate) struct Counts {
 impl Counts {
     pub(crate) fn new(threads: usize) -> Self {
         let threads = (0..threads).map(|_| Arc::default()).collect();
-        Self { units: Mutex::default(), threads, report_trigger: Arc::default() }
+        Self {
+            units: Mutex::default(),
+            threads,
+            report_trigger: Arc::default(),
+        }
     }
 
     /// Returns a unit's counters, creating them on first use.
@@ -204,7 +217,10 @@ impl Counts {
             return counts.clone();
         }
         let shards = self.threads.iter().map(|_| Arc::default()).collect();
-        let counts = UnitCounts { waiting: Arc::default(), shards };
+        let counts = UnitCounts {
+            waiting: Arc::default(),
+            shards,
+        };
         units.insert(unit.clone(), counts.clone());
         counts
     }
@@ -216,14 +232,20 @@ impl Counts {
 
     /// Oldest table version in use by any thread.
     pub(crate) fn adopted_by_all(&self) -> Revision {
-        self.threads.iter().map(|thread| thread.adopted()).min().unwrap_or_default()
+        self.threads
+            .iter()
+            .map(|thread| thread.adopted())
+            .min()
+            .unwrap_or_default()
     }
 }
 
 impl UnitCounts {
     /// Response totals for direct clients, across all threads.
     pub(crate) fn totals(&self) -> RequestTotals {
-        let sum = |field: fn(&Shard) -> &Counter| self.shards.iter().map(|shard| field(shard).get()).sum();
+        let sum = |field: fn(&Shard) -> &Counter| {
+            self.shards.iter().map(|shard| field(shard).get()).sum()
+        };
         RequestTotals {
             total: sum(|shard| &shard.client_responses),
             failed: sum(|shard| &shard.client_errors),
@@ -257,7 +279,10 @@ mod tests {
         durations.add(Duration::from_micros(251));
         durations.add(Duration::from_secs(100));
         let counts: Vec<_> = durations.buckets.iter().map(Counter::get).collect();
-        assert_eq!((counts[0], counts[1], counts[LATENCY_BOUNDS.len() - 1]), (1, 1, 1));
+        assert_eq!(
+            (counts[0], counts[1], counts[LATENCY_BOUNDS.len() - 1]),
+            (1, 1, 1)
+        );
         assert_eq!(durations.sum_us.get(), 100_000_501);
     }
 
@@ -269,7 +294,13 @@ mod tests {
             counts.shards[shard].record_client_response(status);
         }
         counts.shards[0].record_response(500, Duration::ZERO);
-        assert_eq!(counts.totals(), RequestTotals { total: 3, failed: 1 });
+        assert_eq!(
+            counts.totals(),
+            RequestTotals {
+                total: 3,
+                failed: 1
+            }
+        );
     }
 
     #[test]
@@ -285,8 +316,14 @@ mod tests {
 
     #[test]
     fn drained_unit_triggers_report() {
-        let (shard, changes) = (Arc::new(Shard::default()), Arc::new(ReportTrigger::default()));
-        let (a, b) = (InFlight::new(&shard, &changes), InFlight::new(&shard, &changes));
+        let (shard, changes) = (
+            Arc::new(Shard::default()),
+            Arc::new(ReportTrigger::default()),
+        );
+        let (a, b) = (
+            InFlight::new(&shard, &changes),
+            InFlight::new(&shard, &changes),
+        );
         shard.holding.store(true, Ordering::Relaxed);
         let receiver = changes.subscribe();
         drop(a);

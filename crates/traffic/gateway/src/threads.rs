@@ -32,7 +32,9 @@ struct ExitGuard {
 impl Drop for ExitGuard {
     fn drop(&mut self) {
         // The receiver is gone after shutdown.
-        let _ = self.events.send(Event::ThreadExited(std::mem::take(&mut self.name)));
+        let _ = self
+            .events
+            .send(Event::ThreadExited(std::mem::take(&mut self.name)));
     }
 }
 
@@ -42,13 +44,19 @@ pub(crate) fn spawn(
     events: &Sender<Event>,
     work: impl FnOnce() + Send + 'static,
 ) -> Result<JoinHandle<()>, Error> {
-    let guard = ExitGuard { name: name.to_owned(), events: events.clone() };
+    let guard = ExitGuard {
+        name: name.to_owned(),
+        events: events.clone(),
+    };
     let builder = std::thread::Builder::new().name(name.to_owned());
     let started = builder.spawn(move || {
         let _guard = guard;
         work();
     });
-    started.map_err(|source| Error::Thread { name: name.to_owned(), source })
+    started.map_err(|source| Error::Thread {
+        name: name.to_owned(),
+        source,
+    })
 }
 
 /// Spawns a worker with its client and mesh listeners.
@@ -63,8 +71,12 @@ pub(crate) fn worker(
         if let Some(core) = config.core {
             affinity::pin_current_thread(core);
         }
-        let runtime = Builder::new_current_thread().enable_all().build_local(LocalOptions::default());
-        if let Err(error) = runtime.and_then(|runtime| runtime.block_on(accept::run(config, listeners))) {
+        let runtime = Builder::new_current_thread()
+            .enable_all()
+            .build_local(LocalOptions::default());
+        if let Err(error) =
+            runtime.and_then(|runtime| runtime.block_on(accept::run(config, listeners)))
+        {
             tracing::error!(thread, %error, "worker failed");
         }
     })
@@ -80,8 +92,14 @@ pub(crate) fn background(
     events: &Sender<Event>,
 ) -> Result<JoinHandle<()>, Error> {
     let name = "gateway-link";
-    let failed = |source| Error::Thread { name: name.to_owned(), source };
-    let runtime = Builder::new_current_thread().enable_all().build().map_err(failed)?;
+    let failed = |source| Error::Thread {
+        name: name.to_owned(),
+        source,
+    };
+    let runtime = Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(failed)?;
     let admin = {
         let _entered = runtime.enter();
         link.start_from_cache();
@@ -108,8 +126,14 @@ pub(crate) fn dns_server(
     events: &Sender<Event>,
 ) -> Result<JoinHandle<()>, Error> {
     let name = "gateway-dns";
-    let failed = |source| Error::Thread { name: name.to_owned(), source };
-    let runtime = Builder::new_current_thread().enable_all().build().map_err(failed)?;
+    let failed = |source| Error::Thread {
+        name: name.to_owned(),
+        source,
+    };
+    let runtime = Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(failed)?;
     spawn(name, events, move || {
         runtime.block_on(async {
             tokio::select! {

@@ -31,8 +31,14 @@ impl TraceContext {
         let incoming = incoming
             .filter(|incoming| is_traceparent(incoming))
             .and_then(|incoming| incoming.try_into().ok());
-        let Some(text) = incoming else { return Self::new([random(), random(), random()], sample()) };
-        let mut trace = Self { text, parent: None, is_remote: true };
+        let Some(text) = incoming else {
+            return Self::new([random(), random(), random()], sample());
+        };
+        let mut trace = Self {
+            text,
+            parent: None,
+            is_remote: true,
+        };
         if trace.is_sampled() {
             // Upstream spans become children of the gateway's span.
             trace.parent = trace.text[SPAN].try_into().ok();
@@ -49,7 +55,11 @@ impl TraceContext {
         hex(random[1], &mut text[19..35]);
         hex(random[2] | 1, &mut text[SPAN]);
         text[LEN - 1] = if is_sampled { b'1' } else { b'0' };
-        Self { text, parent: None, is_remote: false }
+        Self {
+            text,
+            parent: None,
+            is_remote: false,
+        }
     }
 
     /// The header value for the upstream request.
@@ -64,7 +74,12 @@ impl TraceContext {
 
     /// The gateway's span ID and its parent's, if sampled.
     pub(crate) fn span(&self) -> Option<(&str, Option<&str>)> {
-        self.is_sampled().then(|| (text(&self.text[SPAN]), self.parent.as_ref().map(|parent| text(parent))))
+        self.is_sampled().then(|| {
+            (
+                text(&self.text[SPAN]),
+                self.parent.as_ref().map(|parent| text(parent)),
+            )
+        })
     }
 
     fn is_sampled(&self) -> bool {
@@ -77,7 +92,10 @@ impl TraceContext {
 /// Returns the `traceparent` header if it occurs exactly once.
 pub(crate) fn traceparent(headers: &HeaderMap) -> Option<&[u8]> {
     let mut values = headers.get_all(TRACEPARENT).into_iter();
-    values.next().filter(|_| values.next().is_none()).map(http::HeaderValue::as_bytes)
+    values
+        .next()
+        .filter(|_| values.next().is_none())
+        .map(http::HeaderValue::as_bytes)
 }
 
 fn text(digits: &[u8]) -> &str {
@@ -92,13 +110,18 @@ fn hex(mut value: u64, out: &mut [u8]) {
 }
 
 fn is_traceparent(value: &[u8]) -> bool {
-    let lower_hex = |part: &[u8]| part.iter().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(b));
+    let lower_hex = |part: &[u8]| {
+        part.iter()
+            .all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(b))
+    };
     let nonzero = |part: &[u8]| part.iter().any(|b| *b != b'0');
     value.len() == LEN
         && value.starts_with(b"00-")
         && value[35] == b'-'
         && value[52] == b'-'
-        && [&value[3..35], &value[SPAN], &value[53..]].into_iter().all(lower_hex)
+        && [&value[3..35], &value[SPAN], &value[53..]]
+            .into_iter()
+            .all(lower_hex)
         && nonzero(&value[3..35])
         && nonzero(&value[SPAN])
 }
@@ -118,15 +141,25 @@ mod tests {
     #[test]
     fn sampled_trace_gets_child_span() {
         let trace = parse(SENT);
-        assert_eq!(trace.header(), SENT.replace("b7ad6b7169203331", "0000000000000005").as_bytes());
-        assert_eq!(trace.span(), Some(("0000000000000005", Some("b7ad6b7169203331"))));
+        assert_eq!(
+            trace.header(),
+            SENT.replace("b7ad6b7169203331", "0000000000000005")
+                .as_bytes()
+        );
+        assert_eq!(
+            trace.span(),
+            Some(("0000000000000005", Some("b7ad6b7169203331")))
+        );
         assert_eq!(trace.id(), "0af7651916cd43dd8448eb211c80319c");
     }
 
     #[test]
     fn unsampled_trace_is_unchanged() {
         let incoming = SENT.replace("-01", "-00");
-        assert_eq!((parse(&incoming).header(), parse(&incoming).span()), (incoming.as_bytes(), None));
+        assert_eq!(
+            (parse(&incoming).header(), parse(&incoming).span()),
+            (incoming.as_bytes(), None)
+        );
         assert!(parse(&incoming).is_remote);
     }
 

@@ -21,7 +21,9 @@ use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 
 use crate::health::Health;
-use crate::limits::{POOL_FRESH_MAX, POOL_IDLE_MAX, POOL_IDLE_PER_TARGET_MAX, READ_BYTES, READ_BYTES_MIN};
+use crate::limits::{
+    POOL_FRESH_MAX, POOL_IDLE_MAX, POOL_IDLE_PER_TARGET_MAX, READ_BYTES, READ_BYTES_MIN,
+};
 use crate::payload::{Payload, PayloadError, PayloadStream};
 use crate::response_head::{ResponseError, ResponseHead, take_head};
 
@@ -49,13 +51,22 @@ impl Upstream {
         health: Option<Arc<Health>>,
         connector: Option<Connector>,
     ) -> Self {
-        Self { address, health, connector, idle: RefCell::default() }
+        Self {
+            address,
+            health,
+            connector,
+            idle: RefCell::default(),
+        }
     }
 
     /// Connects within the timeout. After an error, no request data has been sent.
     pub(crate) async fn connect(&self, within: Duration) -> io::Result<Connection> {
         let transport = tokio::time::timeout(within, self.open_transport()).await??;
-        Ok(Connection { transport, buffer: BytesMut::new(), reused: false })
+        Ok(Connection {
+            transport,
+            buffer: BytesMut::new(),
+            reused: false,
+        })
     }
 
     async fn open_transport(&self) -> io::Result<Transport> {
@@ -68,7 +79,9 @@ impl Upstream {
         let stream = TcpStream::connect(self.address).await?;
         stream.set_nodelay(true)?;
         Ok(Either::Right(match &self.connector {
-            Some(connector) => Either::Left(Box::new(connector.connect(self.address.ip(), stream).await?)),
+            Some(connector) => Either::Left(Box::new(
+                connector.connect(self.address.ip(), stream).await?,
+            )),
             None => Either::Right(stream),
         }))
     }
@@ -89,7 +102,10 @@ impl Upstream {
         let mut idle = self.idle.borrow_mut();
         if connection.buffer.is_empty() && idle.len() < POOL_IDLE_PER_TARGET_MAX {
             connection.reused = true;
-            idle.push(Idle { connection, since: Instant::now() });
+            idle.push(Idle {
+                connection,
+                since: Instant::now(),
+            });
         }
     }
 
@@ -225,8 +241,8 @@ impl<'a> Exchange<'a> {
         }
         loop {
             if !self.connection.buffer.is_empty()
-                && let Some(head) =
-                    take_head(&mut self.connection.buffer, self.method).map_err(ExchangeError::Response)?
+                && let Some(head) = take_head(&mut self.connection.buffer, self.method)
+                    .map_err(ExchangeError::Response)?
             {
                 return Poll::Ready(Ok((head, self.all_sent && self.send_error.is_none())));
             }
@@ -238,7 +254,10 @@ impl<'a> Exchange<'a> {
                 }
                 Err(error) => ExchangeError::Io(error),
             };
-            return Poll::Ready(Err(self.send_error.take().map_or(closed, ExchangeError::Io)));
+            return Poll::Ready(Err(self
+                .send_error
+                .take()
+                .map_or(closed, ExchangeError::Io)));
         }
     }
 
@@ -256,8 +275,11 @@ impl<'a> Exchange<'a> {
                 self.progress += written as u64;
             }
             // TLS may still buffer the written bytes.
-            ready!(Pin::new(&mut self.connection.transport).poll_flush(cx)).map_err(ExchangeError::Io)?;
-            let Some(stream) = &mut self.stream else { return Poll::Ready(Ok(())) };
+            ready!(Pin::new(&mut self.connection.transport).poll_flush(cx))
+                .map_err(ExchangeError::Io)?;
+            let Some(stream) = &mut self.stream else {
+                return Poll::Ready(Ok(()));
+            };
             self.starved = true;
             let data = ready!(stream.poll_data(cx)).map_err(ExchangeError::Payload)?;
             self.starved = false;
@@ -266,7 +288,8 @@ impl<'a> Exchange<'a> {
             self.out_from = 0;
             match data {
                 Some(data) if chunked => {
-                    self.out.extend_from_slice(format!("{:x}\r\n", data.len()).as_bytes());
+                    self.out
+                        .extend_from_slice(format!("{:x}\r\n", data.len()).as_bytes());
                     self.out.extend_from_slice(&data);
                     self.out.extend_from_slice(b"\r\n");
                 }

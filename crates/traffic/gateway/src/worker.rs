@@ -178,7 +178,10 @@ impl Worker {
     }
 
     pub(crate) fn is_current(&self, view: &Rc<View>) -> bool {
-        self.view.borrow().as_ref().is_some_and(|current| Rc::ptr_eq(current, view))
+        self.view
+            .borrow()
+            .as_ref()
+            .is_some_and(|current| Rc::ptr_eq(current, view))
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
@@ -192,12 +195,16 @@ impl Worker {
 
     /// Whether the rate limit allows sampling a new trace.
     pub(crate) fn may_sample(&self, now: Instant) -> bool {
-        self.sample_limiter.borrow_mut().try_acquire(SAMPLE_RATE, now - self.started)
+        self.sample_limiter
+            .borrow_mut()
+            .try_acquire(SAMPLE_RATE, now - self.started)
     }
 
     /// Whether the rate limit allows logging a routine request.
     pub(crate) fn may_log(&self, now: Instant) -> bool {
-        self.log_limiter.borrow_mut().try_acquire(ROUTINE_LOG_RATE, now - self.started)
+        self.log_limiter
+            .borrow_mut()
+            .try_acquire(ROUTINE_LOG_RATE, now - self.started)
     }
 
     /// Non-cryptographic random number (splitmix64) for trace IDs.
@@ -225,39 +232,74 @@ impl Worker {
         let units = compiled.units.iter().map(|unit| {
             let counts = self.all_counts.unit(&unit.unit);
             let shard = counts.shards[self.number].clone();
-            shard.holding.store(unit.destination == Destination::Hold, Ordering::Relaxed);
-            shard.cutover.record_route(unit.epoch, unit.destination != Destination::Hold, cutover::wall_us);
+            shard
+                .holding
+                .store(unit.destination == Destination::Hold, Ordering::Relaxed);
+            shard.cutover.record_route(
+                unit.epoch,
+                unit.destination != Destination::Hold,
+                cutover::wall_us,
+            );
             let mesh = match unit.destination {
-                Destination::Mesh { address, .. } => Some(self.upstream(address, UpstreamKind::Gateway)),
+                Destination::Mesh { address, .. } => {
+                    Some(self.upstream(address, UpstreamKind::Gateway))
+                }
                 Destination::Local | Destination::Hold => None,
             };
-            let identity = format!("{HEADER_UNIT}: {}\r\n{HEADER_EPOCH}: {}\r\n", unit.unit, unit.epoch);
-            UnitView { shard, waiting: counts.waiting, headers: identity.into_bytes(), mesh }
+            let identity = format!(
+                "{HEADER_UNIT}: {}\r\n{HEADER_EPOCH}: {}\r\n",
+                unit.unit, unit.epoch
+            );
+            UnitView {
+                shard,
+                waiting: counts.waiting,
+                headers: identity.into_bytes(),
+                mesh,
+            }
         });
         let units = units.collect();
-        let edge = |labels: [&str; 3]| self.edges.view(labels, self.number, self.all_counts.threads.len());
-        let applications = compiled.applications.iter().map(|application| ApplicationView {
-            instances: [&application.instances, &application.canary_instances].map(|addresses| {
-                addresses.iter().map(|address| self.upstream(*address, UpstreamKind::Instance)).collect()
-            }),
-            tracks: self.canaries.shards(&application.id, self.number),
-            next: Cell::new(self.number),
-            fallbacks: application
-                .fallbacks
-                .iter()
-                .map(|address| self.upstream(*address, UpstreamKind::Gateway))
-                .collect(),
-            anonymous: edge([ANONYMOUS, application.id.as_str(), ""]),
-            grants: application
-                .grants
-                .iter()
-                .map(|it| edge([&it.caller, application.id.as_str(), &it.api]))
-                .collect(),
-        });
+        let edge = |labels: [&str; 3]| {
+            self.edges
+                .view(labels, self.number, self.all_counts.threads.len())
+        };
+        let applications = compiled
+            .applications
+            .iter()
+            .map(|application| ApplicationView {
+                instances: [&application.instances, &application.canary_instances].map(
+                    |addresses| {
+                        addresses
+                            .iter()
+                            .map(|address| self.upstream(*address, UpstreamKind::Instance))
+                            .collect()
+                    },
+                ),
+                tracks: self.canaries.shards(&application.id, self.number),
+                next: Cell::new(self.number),
+                fallbacks: application
+                    .fallbacks
+                    .iter()
+                    .map(|address| self.upstream(*address, UpstreamKind::Gateway))
+                    .collect(),
+                anonymous: edge([ANONYMOUS, application.id.as_str(), ""]),
+                grants: application
+                    .grants
+                    .iter()
+                    .map(|it| edge([&it.caller, application.id.as_str(), &it.api]))
+                    .collect(),
+            });
         let applications = applications.collect();
-        let backends =
-            compiled.backends.iter().map(|it| self.upstream(it.address, UpstreamKind::External)).collect();
-        View { compiled, units, applications, backends }
+        let backends = compiled
+            .backends
+            .iter()
+            .map(|it| self.upstream(it.address, UpstreamKind::External))
+            .collect();
+        View {
+            compiled,
+            units,
+            applications,
+            backends,
+        }
     }
 
     fn upstream(&self, address: SocketAddr, kind: UpstreamKind) -> Rc<Upstream> {
@@ -267,7 +309,8 @@ impl Worker {
             UpstreamKind::Gateway => Some(&self.tls.gateways),
             UpstreamKind::External => None,
         };
-        let health = || (kind == UpstreamKind::Instance).then(|| self.health.get_or_insert(address));
+        let health =
+            || (kind == UpstreamKind::Instance).then(|| self.health.get_or_insert(address));
         let make = || Rc::new(Upstream::new(address, health(), connector.cloned()));
         targets.entry((address, kind)).or_insert_with(make).clone()
     }
@@ -282,7 +325,13 @@ impl Worker {
         self.next_client_id.set(number + 1);
         let client = Rc::new(ClientState::new(peer, !is_mesh, &self.clock));
         self.clients.borrow_mut().insert(number, client.clone());
-        (client, ConnectionGuard { worker: self.clone(), number })
+        (
+            client,
+            ConnectionGuard {
+                worker: self.clone(),
+                number,
+            },
+        )
     }
 
     /// Whether another HTTP/2 stream may be registered. Streams may double the connection limit.
@@ -301,14 +350,23 @@ impl Worker {
             }
         }
         self.counts.connections.set(clients.len() as u64);
-        let idle: usize = self.targets.borrow().values().map(|target| target.expire_idle(now)).sum();
+        let idle: usize = self
+            .targets
+            .borrow()
+            .values()
+            .map(|target| target.expire_idle(now))
+            .sum();
         self.counts.pool_idle.set(idle as u64);
     }
 
     /// Closes the connection that has been idle longest.
     fn evict(&self) {
         let clients = self.clients.borrow();
-        if let Some(client) = clients.values().filter(|c| c.is_idle()).min_by_key(|c| c.since()) {
+        if let Some(client) = clients
+            .values()
+            .filter(|c| c.is_idle())
+            .min_by_key(|c| c.since())
+        {
             client.close();
         }
     }
@@ -327,7 +385,12 @@ impl Worker {
         self.stopping.set(true);
         let until = Instant::now() + DRAIN_MAX;
         while !self.clients.borrow().is_empty() && Instant::now() < until {
-            for client in self.clients.borrow().values().filter(|client| client.is_idle()) {
+            for client in self
+                .clients
+                .borrow()
+                .values()
+                .filter(|client| client.is_idle())
+            {
                 client.close();
             }
             let _ = tokio::time::timeout(TICK, self.connection_closed.notified()).await;

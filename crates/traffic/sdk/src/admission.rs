@@ -67,13 +67,17 @@ impl Admission {
         }
         state.in_flight += 1;
         window.peak_in_flight = window.peak_in_flight.max(state.in_flight);
-        Some(Permit { state: Arc::clone(&self.0), admitted: now })
+        Some(Permit {
+            state: Arc::clone(&self.0),
+            admitted: now,
+        })
     }
 }
 
 impl State {
     fn evaluate(&mut self, window: &Window, elapsed: Duration) {
-        let capacity = u128::from(window.completed) * LATENCY_TARGET.as_micros() / elapsed.as_micros();
+        let capacity =
+            u128::from(window.completed) * LATENCY_TARGET.as_micros() / elapsed.as_micros();
         let capacity = u64::try_from(capacity).unwrap_or(u64::MAX).max(LIMIT_MIN);
         let is_queueing =
             window.latency > LATENCY_TARGET * window.completed && window.peak_in_flight > capacity;
@@ -110,7 +114,8 @@ mod tests {
 
     /// Runs phases of (seconds, arrivals, completions), both per 10 ms. Returns each phase's rejections and final queue length.
     fn simulate(phases: &[(u32, usize, usize)]) -> Vec<(usize, usize)> {
-        let (admission, mut now, mut queue) = (Admission::default(), Instant::now(), VecDeque::new());
+        let (admission, mut now, mut queue) =
+            (Admission::default(), Instant::now(), VecDeque::new());
         let run = |&(seconds, arrivals, completions): &(u32, usize, usize)| {
             let mut rejected = 0;
             for _ in 0..seconds * 100 {
@@ -118,7 +123,9 @@ mod tests {
                 let before = queue.len();
                 queue.extend((0..arrivals).filter_map(|_| admission.admit(now)));
                 rejected += before + arrivals - queue.len();
-                queue.drain(..completions.min(queue.len())).for_each(|permit| permit.complete(now));
+                queue
+                    .drain(..completions.min(queue.len()))
+                    .for_each(|permit| permit.complete(now));
             }
             (rejected, queue.len())
         };
@@ -129,12 +136,16 @@ mod tests {
     fn bounds_a_standing_queue_until_the_overload_ends() {
         let results = simulate(&[(5, 9, 10), (30, 20, 10), (5, 9, 10), (5, 9, 10)]);
         assert_eq!([results[0], results[3]], [(0, 0); 2]);
-        assert!(results[1].0 > 29_000 && (400..=500).contains(&results[1].1), "{results:?}");
+        assert!(
+            results[1].0 > 29_000 && (400..=500).contains(&results[1].1),
+            "{results:?}"
+        );
     }
 
     #[test]
     fn limits_a_queue_that_drains_in_large_batches() {
-        let (admission, mut now, mut queue) = (Admission::default(), Instant::now(), Vec::<Permit>::new());
+        let (admission, mut now, mut queue) =
+            (Admission::default(), Instant::now(), Vec::<Permit>::new());
         let mut rejected = 0;
         for tick in 0..500 {
             now += Duration::from_millis(10);
@@ -145,7 +156,11 @@ mod tests {
             queue.extend((before..1_000).filter_map(|_| admission.admit(now)));
             rejected += 1_000 - queue.len();
         }
-        assert!(rejected > 0 && queue.len() <= 500, "{rejected} {}", queue.len());
+        assert!(
+            rejected > 0 && queue.len() <= 500,
+            "{rejected} {}",
+            queue.len()
+        );
     }
 
     #[test]

@@ -24,7 +24,8 @@ const PRIMARY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Null while the server is in recovery.
-const EPOCH: &str = "SELECT CASE WHEN NOT pg_is_in_recovery() THEN (SELECT epoch FROM dujiang.fence) END";
+const EPOCH: &str =
+    "SELECT CASE WHEN NOT pg_is_in_recovery() THEN (SELECT epoch FROM dujiang.fence) END";
 const LOCK: &str = "SELECT pg_try_advisory_lock(1684826985, 2)";
 
 /// Maintains one task per unit until cancelled. A canary starts none until `is_stable` is true.
@@ -38,10 +39,15 @@ pub(crate) async fn supervise<A: Application>(
     let mut tasks = JoinSet::new();
     let mut running: BTreeMap<UnitId, (Arc<Unit>, AbortHandle)> = BTreeMap::new();
     loop {
-        let units = if *is_stable.borrow_and_update() { state.units.all() } else { Vec::new() };
+        let units = if *is_stable.borrow_and_update() {
+            state.units.all()
+        } else {
+            Vec::new()
+        };
         running.retain(|_, (unit, task)| {
             // Restart a task that panicked or whose unit entry changed.
-            let keep = units.iter().any(|existing| Arc::ptr_eq(existing, unit)) && !task.is_finished();
+            let keep =
+                units.iter().any(|existing| Arc::ptr_eq(existing, unit)) && !task.is_finished();
             if !keep {
                 task.abort();
             }
@@ -49,7 +55,12 @@ pub(crate) async fn supervise<A: Application>(
         });
         for unit in units {
             running.entry(unit.name().clone()).or_insert_with(|| {
-                let serving = serve_unit(Arc::clone(&app), state.clone(), http.clone(), Arc::clone(&unit));
+                let serving = serve_unit(
+                    Arc::clone(&app),
+                    state.clone(),
+                    http.clone(),
+                    Arc::clone(&unit),
+                );
                 (unit, tasks.spawn(serving))
             });
         }
@@ -66,7 +77,12 @@ pub(crate) async fn supervise<A: Application>(
     }
 }
 
-async fn serve_unit<A: Application>(app: Arc<A>, state: LayerState, http: reqwest::Client, unit: Arc<Unit>) {
+async fn serve_unit<A: Application>(
+    app: Arc<A>,
+    state: LayerState,
+    http: reqwest::Client,
+    unit: Arc<Unit>,
+) {
     loop {
         // A standby rejects and logs application connections, so do not poll it. When the unit moves here,
         // the units file restarts this task, or the first request wakes it.
@@ -79,7 +95,9 @@ async fn serve_unit<A: Application>(app: Arc<A>, state: LayerState, http: reqwes
                 let error = &failure as &dyn std::error::Error;
                 tracing::error!(unit = %unit.name(), error, "background task failed");
             }
-            Err(failure) => tracing::debug!(unit = %unit.name(), %failure, "background task stopped"),
+            Err(failure) => {
+                tracing::debug!(unit = %unit.name(), %failure, "background task stopped")
+            }
         }
         tokio::time::sleep(RETRY_DELAY).await;
         if unit.is_at_home() {
@@ -91,7 +109,11 @@ async fn serve_unit<A: Application>(app: Arc<A>, state: LayerState, http: reqwes
 /// The database's epoch, or `None` on a standby.
 pub(crate) async fn primary_epoch(session: &Session) -> Result<Option<Epoch>, Failure> {
     let rows = session.query(BoundStatement::new(EPOCH, &[])).await?;
-    let epoch: Option<i64> = rows.first().map(|row| row.try_get(0)).transpose()?.flatten();
+    let epoch: Option<i64> = rows
+        .first()
+        .map(|row| row.try_get(0))
+        .transpose()?
+        .flatten();
     Ok(epoch.and_then(|epoch| u64::try_from(epoch).ok()).map(Epoch))
 }
 
@@ -103,14 +125,25 @@ async fn run_on_primary<A: Application>(
     unit: &Arc<Unit>,
 ) -> Result<(), Failure> {
     let session = unit.pool.dedicated().await?;
-    let Some(epoch) = primary_epoch(&session).await? else { return Ok(()) };
+    let Some(epoch) = primary_epoch(&session).await? else {
+        return Ok(());
+    };
     match migrate(&session, epoch, app.migrations()).await {
         Ok(()) => {}
         Err(MigrationError::Database(failure)) => return Err(failure),
-        Err(edited) => return Err(Failure::internal(unit.schema_error.get_or_init(|| edited.to_string()))),
+        Err(edited) => {
+            return Err(Failure::internal(
+                unit.schema_error.get_or_init(|| edited.to_string()),
+            ));
+        }
     }
     let locked = session.query(BoundStatement::new(LOCK, &[])).await?;
-    if !locked.first().map(|row| row.try_get(0)).transpose()?.unwrap_or(false) {
+    if !locked
+        .first()
+        .map(|row| row.try_get(0))
+        .transpose()?
+        .unwrap_or(false)
+    {
         return Ok(());
     }
     tracing::info!(unit = %unit.name(), %epoch, "relaying the unit's messages");

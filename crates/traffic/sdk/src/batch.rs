@@ -99,7 +99,10 @@ impl<'a> FencedConnection<'a> {
     }
 
     /// Begins the transaction, pipelined with the statements, and returns their rows.
-    pub async fn begin(self, calls: &[BoundStatement<'_>]) -> Result<(Transaction, Vec<Vec<Row>>), Failure> {
+    pub async fn begin(
+        self,
+        calls: &[BoundStatement<'_>],
+    ) -> Result<(Transaction, Vec<Vec<Row>>), Failure> {
         Transaction::begin(self.unit, self.epoch, self.mode, calls).await
     }
 }
@@ -122,13 +125,23 @@ impl<B: Batch> Clone for Batcher<B> {
 impl<B: Batch> Batcher<B> {
     /// `lanes` is the maximum number of concurrent batches per unit.
     pub fn new(batch: B, lanes: usize) -> Self {
-        Self(Arc::new(Inner { batch, lanes, queues: Mutex::default() }))
+        Self(Arc::new(Inner {
+            batch,
+            lanes,
+            queues: Mutex::default(),
+        }))
     }
 
     /// Executes one request as part of a batch.
-    pub async fn submit(&self, context: &UnitContext, request: B::Request) -> Result<B::Response, Failure> {
+    pub async fn submit(
+        &self,
+        context: &UnitContext,
+        request: B::Request,
+    ) -> Result<B::Response, Failure> {
         let mut responses = self.submit_all(context, vec![request]).await;
-        responses.pop().unwrap_or_else(|| Err(Failure::internal("the batch returned no response")))
+        responses
+            .pop()
+            .unwrap_or_else(|| Err(Failure::internal("the batch returned no response")))
     }
 
     /// Executes independent requests and returns one result for each.
@@ -144,10 +157,14 @@ impl<B: Batch> Batcher<B> {
         for ticket in waiting {
             let response = match ticket {
                 // The batch task panicked, possibly during the commit.
-                Some(response) => response
-                    .await
-                    .unwrap_or(Err(Failure::Unknown { reason: "the batch was aborted", source: None })),
-                None => Err(Failure::not_executed(Code::Overloaded, "the unit's request queue is full")),
+                Some(response) => response.await.unwrap_or(Err(Failure::Unknown {
+                    reason: "the batch was aborted",
+                    source: None,
+                })),
+                None => Err(Failure::not_executed(
+                    Code::Overloaded,
+                    "the unit's request queue is full",
+                )),
             };
             responses.push(context.count_unknown(response));
         }
@@ -159,7 +176,9 @@ impl<B: Batch> Batcher<B> {
         if let Some(queue) = queues.get(unit.name()) {
             return Arc::clone(queue);
         }
-        let queue = Arc::new(Queue { state: Mutex::new(BatchQueue::default()) });
+        let queue = Arc::new(Queue {
+            state: Mutex::new(BatchQueue::default()),
+        });
         queues.insert(unit.name().clone(), Arc::clone(&queue));
         queue
     }
@@ -214,7 +233,18 @@ impl<B: Batch> Queue<B> {
             B::conflict_keys(&request, &mut |key| keys.push(key));
             let (unit, epoch, since) = (Arc::clone(&context.unit), context.epoch, Instant::now());
             let trace = Trace::current();
-            (Ticket { request, keys, unit, epoch, since, trace, response }, receiver)
+            (
+                Ticket {
+                    request,
+                    keys,
+                    unit,
+                    epoch,
+                    since,
+                    trace,
+                    response,
+                },
+                receiver,
+            )
         });
         // Compute the keys before taking the lock.
         let tickets: Vec<_> = tickets.collect();
@@ -230,7 +260,8 @@ impl<B: Batch> Queue<B> {
     }
 
     fn take(&self, lanes: usize) -> Option<Vec<Ticket<B>>> {
-        self.state().take(lanes, |ticket| &ticket.keys, Ticket::is_compatible)
+        self.state()
+            .take(lanes, |ticket| &ticket.keys, Ticket::is_compatible)
     }
 }
 
@@ -260,34 +291,52 @@ impl<B: Batch> Lane<B> {
     /// Yields briefly, then starts a batch on each free lane.
     fn begin(batcher: &Arc<Inner<B>>, queue: &Arc<Queue<B>>, metrics: &Arc<Metrics>) {
         // There is no runtime during shutdown.
-        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else {
+            return;
+        };
         if !queue.state().try_schedule(batcher.lanes) {
             return;
         }
-        let (batcher, queue, metrics) = (Arc::clone(batcher), Arc::clone(queue), Arc::clone(metrics));
+        let (batcher, queue, metrics) =
+            (Arc::clone(batcher), Arc::clone(queue), Arc::clone(metrics));
         runtime.spawn(async move {
             for _ in 0..YIELDS {
                 tokio::task::yield_now().await;
             }
             queue.state().is_scheduled = false;
             while let Some(tickets) = queue.take(batcher.lanes) {
-                let keys = tickets.iter().flat_map(|ticket| ticket.keys.iter().copied()).collect();
+                let keys = tickets
+                    .iter()
+                    .flat_map(|ticket| ticket.keys.iter().copied())
+                    .collect();
                 let (batcher, queue) = (Arc::clone(&batcher), Arc::clone(&queue));
-                let lane = Self { batcher, queue, metrics: Arc::clone(&metrics), keys };
+                let lane = Self {
+                    batcher,
+                    queue,
+                    metrics: Arc::clone(&metrics),
+                    keys,
+                };
                 tokio::spawn(async move { lane.run(tickets).await });
             }
         });
     }
 
     async fn run(&self, tickets: Vec<Ticket<B>>) {
-        let (expired, tickets): (Vec<_>, Vec<_>) =
-            tickets.into_iter().partition(|ticket| ticket.since.elapsed() > WAIT_MAX);
+        let (expired, tickets): (Vec<_>, Vec<_>) = tickets
+            .into_iter()
+            .partition(|ticket| ticket.since.elapsed() > WAIT_MAX);
         for ticket in expired {
-            ticket
-                .respond(Err(Failure::not_executed(Code::Overloaded, "timed out waiting for the database")));
+            ticket.respond(Err(Failure::not_executed(
+                Code::Overloaded,
+                "timed out waiting for the database",
+            )));
         }
         let Some(first) = tickets.first() else { return };
-        let waited = dedup_traces(tickets.iter().filter_map(|ticket| Some((ticket.trace?, ticket.since))));
+        let waited = dedup_traces(
+            tickets
+                .iter()
+                .filter_map(|ticket| Some((ticket.trace?, ticket.since))),
+        );
         let traces: Vec<Trace> = waited.iter().map(|(trace, _)| *trace).collect();
         let log = if traces.is_empty() {
             tracing::Span::none()
@@ -308,10 +357,15 @@ impl<B: Batch> Lane<B> {
         let mut retries = 0;
         let mut wait_for_locks = true;
         loop {
-            self.metrics.batches.observe(f64::from(u32::try_from(tickets.len()).unwrap_or(u32::MAX)));
+            self.metrics
+                .batches
+                .observe(f64::from(u32::try_from(tickets.len()).unwrap_or(u32::MAX)));
             match self.attempt(&tickets, wait_for_locks).await {
                 Ok(responses) => {
-                    return tickets.into_iter().zip(responses).for_each(|(t, response)| t.respond(response));
+                    return tickets
+                        .into_iter()
+                        .zip(responses)
+                        .for_each(|(t, response)| t.respond(response));
                 }
                 Err(Failure::Conflict(error)) if retries < RETRIES_MAX => {
                     retries += 1;
@@ -333,13 +387,18 @@ impl<B: Batch> Lane<B> {
                         );
                     }
                     let shared = failure.duplicate();
-                    return tickets.into_iter().for_each(|ticket| ticket.respond(Err(shared.duplicate())));
+                    return tickets
+                        .into_iter()
+                        .for_each(|ticket| ticket.respond(Err(shared.duplicate())));
                 }
             }
         }
     }
 
-    fn bisect<'a>(&'a self, mut tickets: Vec<Ticket<B>>) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
+    fn bisect<'a>(
+        &'a self,
+        mut tickets: Vec<Ticket<B>>,
+    ) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
         Box::pin(async move {
             let second = tickets.split_off(tickets.len() / 2);
             self.execute(tickets).await;
@@ -352,16 +411,33 @@ impl<B: Batch> Lane<B> {
         tickets: &[Ticket<B>],
         wait_for_locks: bool,
     ) -> Result<Vec<Result<B::Response, Failure>>, Failure> {
-        let Some(Ticket { unit, epoch, .. }) = tickets.first() else { return Ok(Vec::new()) };
-        let mode = if B::READ_ONLY { Mode::Read } else { Mode::Write };
+        let Some(Ticket { unit, epoch, .. }) = tickets.first() else {
+            return Ok(Vec::new());
+        };
+        let mode = if B::READ_ONLY {
+            Mode::Read
+        } else {
+            Mode::Write
+        };
         let requests: Vec<&B::Request> = tickets.iter().map(|ticket| &ticket.request).collect();
-        let connection = FencedConnection { unit, epoch: *epoch, mode, wait_for_locks };
+        let connection = FencedConnection {
+            unit,
+            epoch: *epoch,
+            mode,
+            wait_for_locks,
+        };
         let start = Instant::now();
         let plan = with_timeout(self.batcher.batch.decide(connection, &requests)).await;
         record_span("decide", start);
-        let BatchPlan { tx, responses, writes } = plan?;
+        let BatchPlan {
+            tx,
+            responses,
+            writes,
+        } = plan?;
         if responses.len() != tickets.len() {
-            return Err(Failure::internal("a batch must return one response per request"));
+            return Err(Failure::internal(
+                "a batch must return one response per request",
+            ));
         }
         let mut calls = B::statements(&writes);
         if calls.is_empty() && responses.iter().all(Result::is_err) {
@@ -383,10 +459,21 @@ mod tests {
 
     #[test]
     fn bulk_request_is_traced_once() {
-        let of = |id: u8| format!("00-{id:032x}-b7ad6b7169203331-01").parse::<Trace>().unwrap();
+        let of = |id: u8| {
+            format!("00-{id:032x}-b7ad6b7169203331-01")
+                .parse::<Trace>()
+                .unwrap()
+        };
         let (first, second) = (Instant::now(), Instant::now());
-        let waited =
-            dedup_traces([(of(1), first), (of(1), second), (of(1), second), (of(2), second)].into_iter());
+        let waited = dedup_traces(
+            [
+                (of(1), first),
+                (of(1), second),
+                (of(1), second),
+                (of(2), second),
+            ]
+            .into_iter(),
+        );
         assert_eq!(waited, [(of(1), first), (of(2), second)]);
     }
 }

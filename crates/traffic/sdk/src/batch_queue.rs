@@ -16,7 +16,12 @@ pub(crate) struct BatchQueue<T> {
 
 impl<T> Default for BatchQueue<T> {
     fn default() -> Self {
-        Self { waiting: VecDeque::new(), claimed: HashSet::new(), lanes: 0, is_scheduled: false }
+        Self {
+            waiting: VecDeque::new(),
+            claimed: HashSet::new(),
+            lanes: 0,
+            is_scheduled: false,
+        }
     }
 }
 
@@ -81,8 +86,14 @@ mod tests {
     type Item = (char, u64, Vec<u64>);
 
     fn waiting(all: &[(char, u64, &[u64])]) -> BatchQueue<Item> {
-        let waiting = all.iter().map(|(label, epoch, keys)| (*label, *epoch, keys.to_vec())).collect();
-        BatchQueue { waiting, ..BatchQueue::default() }
+        let waiting = all
+            .iter()
+            .map(|(label, epoch, keys)| (*label, *epoch, keys.to_vec()))
+            .collect();
+        BatchQueue {
+            waiting,
+            ..BatchQueue::default()
+        }
     }
 
     fn take(state: &mut BatchQueue<Item>) -> Option<(String, Vec<u64>)> {
@@ -111,7 +122,10 @@ mod tests {
         let mut state = waiting(&[]);
         assert!(!state.try_schedule(2), "the queue is empty");
         state.waiting = waiting(&[('a', 1, &[])]).waiting;
-        assert_eq!([state.try_schedule(2), state.try_schedule(2)], [true, false]);
+        assert_eq!(
+            [state.try_schedule(2), state.try_schedule(2)],
+            [true, false]
+        );
         state.is_scheduled = false;
         state.lanes = 2;
         assert!(!state.try_schedule(2), "two lanes");
@@ -133,8 +147,10 @@ mod tests {
         let mut state = waiting(&[('a', 1, &[]), ('b', 2, &[]), ('c', 1, &[])]);
         assert_eq!(take(&mut state).unwrap().0, "ac");
         assert_eq!(take(&mut state).unwrap().0, "b");
-        let mut state =
-            BatchQueue { waiting: vec![('x', 1, vec![]); BATCH_MAX + 1].into(), ..BatchQueue::default() };
+        let mut state = BatchQueue {
+            waiting: vec![('x', 1, vec![]); BATCH_MAX + 1].into(),
+            ..BatchQueue::default()
+        };
         assert_eq!(take(&mut state).unwrap().0.len(), BATCH_MAX);
         assert_eq!(take(&mut state).unwrap().0.len(), 1);
     }

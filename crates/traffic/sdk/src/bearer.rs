@@ -93,19 +93,36 @@ impl Cache {
 impl Verifier {
     pub(crate) fn new(entry: TrustedIssuer) -> Self {
         // Unsupported keys and encryption keys are ignored.
-        let keys = entry.jwks.keys.iter().filter_map(|key| Jwk::deserialize(key).ok());
-        let keys = keys.filter(|key| key.common.public_key_use != Some(PublicKeyUse::Encryption)).collect();
-        Self { entry, keys: JwkSet { keys }, cache: Mutex::default() }
+        let keys = entry
+            .jwks
+            .keys
+            .iter()
+            .filter_map(|key| Jwk::deserialize(key).ok());
+        let keys = keys
+            .filter(|key| key.common.public_key_use != Some(PublicKeyUse::Encryption))
+            .collect();
+        Self {
+            entry,
+            keys: JwkSet { keys },
+            cache: Mutex::default(),
+        }
     }
 
     /// Returns the claims of a token that is valid at `now` (Unix seconds). The signature is checked once, the expiry every time.
-    pub(crate) fn verify(&self, token: &str, now: u64, caller: CallerName) -> Result<Arc<Claims>, Problem> {
+    pub(crate) fn verify(
+        &self,
+        token: &str,
+        now: u64,
+        caller: CallerName,
+    ) -> Result<Arc<Claims>, Problem> {
         let cache = || lock(&self.cache);
         let cached = cache().get(token);
         let claims = if let Some(claims) = cached {
             claims
         } else {
-            let TrustedIssuer { issuer, audience, .. } = &self.entry;
+            let TrustedIssuer {
+                issuer, audience, ..
+            } = &self.entry;
             let mut claims: Claims = dujiang_pki::jwt::verify(token, &self.keys, issuer, audience)
                 .map_err(|error| invalid(error.kind()))?;
             let id = URL_SAFE_NO_PAD.encode(&Sha256::digest(caller(&claims))[..KEY_SCOPE_BYTES]);
@@ -114,7 +131,11 @@ impl Verifier {
             cache().insert(token, &claims);
             claims
         };
-        if now < claims.exp { Ok(claims) } else { Err(invalid(&ErrorKind::ExpiredSignature)) }
+        if now < claims.exp {
+            Ok(claims)
+        } else {
+            Err(invalid(&ErrorKind::ExpiredSignature))
+        }
     }
 }
 
@@ -137,9 +158,15 @@ fn invalid(error: &ErrorKind) -> Problem {
 /// The token of a request's `Authorization` header.
 pub(crate) fn token_of(headers: &HeaderMap) -> Result<&str, Problem> {
     let mut values = headers.get_all(AUTHORIZATION).iter();
-    let credentials = values.next().and_then(|value| value.to_str().ok()?.split_once(' '));
-    let Some((_, token)) = credentials.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")) else {
-        return Err(Problem::new(Code::TokenRequired, "send the header `Authorization: Bearer TOKEN`"));
+    let credentials = values
+        .next()
+        .and_then(|value| value.to_str().ok()?.split_once(' '));
+    let Some((_, token)) = credentials.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))
+    else {
+        return Err(Problem::new(
+            Code::TokenRequired,
+            "send the header `Authorization: Bearer TOKEN`",
+        ));
     };
     if values.next().is_some() || token.len() > TOKEN_BYTES_MAX {
         return Err(Problem::new(
@@ -164,15 +191,26 @@ mod tests {
     fn pair() -> (TestIssuer, Verifier) {
         let issuer = TestIssuer::default();
         let mut entry = issuer.entry();
-        entry["jwks"]["keys"].as_array_mut().unwrap().push(json!({"kty": 7}));
-        (issuer, Verifier::new(serde_json::from_value(entry).unwrap()))
+        entry["jwks"]["keys"]
+            .as_array_mut()
+            .unwrap()
+            .push(json!({"kty": 7}));
+        (
+            issuer,
+            Verifier::new(serde_json::from_value(entry).unwrap()),
+        )
     }
 
     #[test]
     fn requires_exactly_one_bearer_token() {
         let token = |values: &[&str]| {
-            let headers = values.iter().map(|value| (AUTHORIZATION, value.parse().unwrap())).collect();
-            token_of(&headers).map(str::to_owned).map_err(|problem| problem.platform_code().unwrap())
+            let headers = values
+                .iter()
+                .map(|value| (AUTHORIZATION, value.parse().unwrap()))
+                .collect();
+            token_of(&headers)
+                .map(str::to_owned)
+                .map_err(|problem| problem.platform_code().unwrap())
         };
         for good in ["Bearer secret", "bearer secret"] {
             assert_eq!(token(&[good]), Ok("secret".into()));
@@ -187,7 +225,10 @@ mod tests {
     #[test]
     fn rejects_forged_and_foreign_tokens() {
         let (issuer, verifier) = pair();
-        let (li, wu) = (issuer.sign(&json!({"sub": "li"})), issuer.sign(&json!({"sub": "wu"})));
+        let (li, wu) = (
+            issuer.sign(&json!({"sub": "li"})),
+            issuer.sign(&json!({"sub": "wu"})),
+        );
         assert_eq!(verifier.verify(&li, 0, subject).unwrap().sub, "li");
         let (li, wu): (Vec<_>, Vec<_>) = (li.split('.').collect(), wu.split('.').collect());
         let header = |alg| URL_SAFE_NO_PAD.encode(json!({"alg": alg, "kid": "test"}).to_string());
@@ -206,7 +247,11 @@ mod tests {
             issuer.sign(&json!({"sub": "li", "nbf": u32::MAX})),
             String::new(),
         ] {
-            assert_eq!(verifier.verify(&token, 0, subject).unwrap_err().code, Code::TokenInvalid, "{token}");
+            assert_eq!(
+                verifier.verify(&token, 0, subject).unwrap_err().code,
+                Code::TokenInvalid,
+                "{token}"
+            );
         }
     }
 

@@ -22,11 +22,18 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) async fn read(body: Body, bytes_max: usize) -> Result<Bytes, Rejection> {
     match tokio::time::timeout(BODY_TIMEOUT, to_bytes(body, bytes_max)).await {
         Ok(Ok(bytes)) => Ok(bytes),
-        Ok(Err(error)) if is_too_large(&error) => {
-            Err(Rejection::new(Code::RequestTooLarge, format!("the body exceeds {bytes_max} bytes")))
-        }
-        Ok(Err(_)) => Err(Rejection::new(Code::RequestIncomplete, "the body is truncated")),
-        Err(_) => Err(Rejection::new(Code::RequestIncomplete, "the body took too long to arrive")),
+        Ok(Err(error)) if is_too_large(&error) => Err(Rejection::new(
+            Code::RequestTooLarge,
+            format!("the body exceeds {bytes_max} bytes"),
+        )),
+        Ok(Err(_)) => Err(Rejection::new(
+            Code::RequestIncomplete,
+            "the body is truncated",
+        )),
+        Err(_) => Err(Rejection::new(
+            Code::RequestIncomplete,
+            "the body took too long to arrive",
+        )),
     }
 }
 
@@ -56,13 +63,30 @@ pub(crate) async fn json<T: DeserializeOwned>(
 }
 
 /// Rejects a `Content-Type` that is not listed. A missing header is accepted.
-pub(crate) fn require_media_type(headers: &HeaderMap, media_types: &[&str]) -> Result<(), Rejection> {
-    let Some(value) = headers.get(CONTENT_TYPE) else { return Ok(()) };
-    let essence = value.to_str().unwrap_or_default().split(';').next().unwrap_or_default().trim();
-    if media_types.iter().any(|allowed| essence.eq_ignore_ascii_case(allowed)) {
+pub(crate) fn require_media_type(
+    headers: &HeaderMap,
+    media_types: &[&str],
+) -> Result<(), Rejection> {
+    let Some(value) = headers.get(CONTENT_TYPE) else {
+        return Ok(());
+    };
+    let essence = value
+        .to_str()
+        .unwrap_or_default()
+        .split(';')
+        .next()
+        .unwrap_or_default()
+        .trim();
+    if media_types
+        .iter()
+        .any(|allowed| essence.eq_ignore_ascii_case(allowed))
+    {
         return Ok(());
     }
-    Err(Rejection::new(Code::RequestInvalid, format!("the body must be {}", media_types[0])))
+    Err(Rejection::new(
+        Code::RequestInvalid,
+        format!("the body must be {}", media_types[0]),
+    ))
 }
 
 fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Rejection> {

@@ -73,8 +73,20 @@ pub(crate) struct LayerState {
 
 impl LayerState {
     pub(crate) fn context(&self, unit: Arc<Unit>, epoch: Epoch) -> UnitContext {
-        let Self { units, metrics, key_lookup_sql: key, gateway } = self.clone();
-        UnitContext { unit, epoch, units, metrics, key_lookup_sql: key, gateway }
+        let Self {
+            units,
+            metrics,
+            key_lookup_sql: key,
+            gateway,
+        } = self.clone();
+        UnitContext {
+            unit,
+            epoch,
+            units,
+            metrics,
+            key_lookup_sql: key,
+            gateway,
+        }
     }
 }
 
@@ -88,7 +100,10 @@ pub(crate) async fn enter(
 ) -> Result<Response, Rejection> {
     // Rules out any difference between the gateway's and the handler's decoding of the routing key.
     if request.uri().path().contains('%') {
-        return Err(Rejection::new(Code::RequestInvalid, "percent-encoded paths are not supported"));
+        return Err(Rejection::new(
+            Code::RequestInvalid,
+            "percent-encoded paths are not supported",
+        ));
     }
     let unit: UnitId = header(request.headers(), HEADER_UNIT)?;
     let epoch: u64 = header(request.headers(), HEADER_EPOCH)?;
@@ -99,7 +114,9 @@ pub(crate) async fn enter(
         )
         .into());
     };
-    let claims = caller.map(|caller| authenticate(&state.units, request.headers(), caller)).transpose()?;
+    let claims = caller
+        .map(|caller| authenticate(&state.units, request.headers(), caller))
+        .transpose()?;
     if let Some(error) = unit.schema_error.get() {
         return Err(Failure::unavailable(error, None).into());
     }
@@ -111,21 +128,32 @@ pub(crate) async fn enter(
         let detail = "the unit is at its capacity; retry later with the same key";
         Rejection(Problem::new(Code::RateLimited, detail).with_retry_after(1))
     };
-    let permit =
-        if is_internal { None } else { Some(unit.admission.admit(Instant::now()).ok_or_else(overloaded)?) };
+    let permit = if is_internal {
+        None
+    } else {
+        Some(
+            unit.admission
+                .admit(Instant::now())
+                .ok_or_else(overloaded)?,
+        )
+    };
     let log = tracing::info_span!("request", trace = trace(request.headers()), unit = %unit.name());
     let context = state.context(unit, Epoch(epoch));
     let mut key_scope = None;
     if let Some(claims) = claims {
         key_scope = HeaderValue::from_str(&claims.key_scope).ok();
         request.extensions_mut().insert(Arc::clone(&claims));
-        request.extensions_mut().insert(Authenticated { claims, context });
+        request
+            .extensions_mut()
+            .insert(Authenticated { claims, context });
     } else {
         request.extensions_mut().insert(context);
     }
     let mut response = traced(request, next, log).await;
     // The application's own rejections are fast, and would inflate the estimated capacity.
-    if let Some(permit) = permit.filter(|_| response.status() != http::StatusCode::TOO_MANY_REQUESTS) {
+    if let Some(permit) =
+        permit.filter(|_| response.status() != http::StatusCode::TOO_MANY_REQUESTS)
+    {
         permit.complete(Instant::now());
     }
     if let Some(scope) = key_scope {
@@ -141,8 +169,7 @@ pub(crate) fn authenticate(
 ) -> Result<Arc<Claims>, Rejection> {
     let token = token_of(headers)?;
     let Some(verifier) = units.verifier() else {
-        let detail =
-            "the application has no issuer keys yet; check its token issuer in the platform manifest";
+        let detail = "the application has no issuer keys yet; check its token issuer in the platform manifest";
         return Err(Rejection::new(Code::TokenInvalid, detail));
     };
     Ok(verifier.verify(token, jsonwebtoken::get_current_timestamp(), caller)?)
@@ -153,9 +180,16 @@ async fn traced(request: Request, next: Next, log: tracing::Span) -> Response {
         return next.run(request).instrument(log).await;
     };
     let span = sampled.begin();
-    let path = request.extensions().get::<MatchedPath>().map_or("", MatchedPath::as_str);
+    let path = request
+        .extensions()
+        .get::<MatchedPath>()
+        .map_or("", MatchedPath::as_str);
     let name = format!("{} {path}", request.method());
-    let response = trace::within(vec![span.context], next.run(request).instrument(log.clone())).await;
+    let response = trace::within(
+        vec![span.context],
+        next.run(request).instrument(log.clone()),
+    )
+    .await;
     log.in_scope(|| span.end(&name));
     response
 }
@@ -166,7 +200,10 @@ fn trace(headers: &HeaderMap) -> Option<&str> {
 }
 
 fn header<T: std::str::FromStr>(headers: &HeaderMap, name: &'static str) -> Result<T, Rejection> {
-    let value = headers.get(name).and_then(|value| value.to_str().ok()).and_then(|text| text.parse().ok());
+    let value = headers
+        .get(name)
+        .and_then(|value| value.to_str().ok())
+        .and_then(|text| text.parse().ok());
     value.ok_or_else(|| {
         Rejection::new(
             Code::RequestInvalid,
@@ -180,7 +217,10 @@ impl<S: Sync> FromRequestParts<S> for UnitContext {
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Rejection> {
         let context = parts.extensions.get::<Self>().cloned();
         context.ok_or_else(|| {
-            Rejection::new(Code::Internal, "the route lacks the unit layer, or skips authorization")
+            Rejection::new(
+                Code::Internal,
+                "the route lacks the unit layer, or skips authorization",
+            )
         })
     }
 }
@@ -208,9 +248,16 @@ impl UnitContext {
         }
         // The units file may be the stale side.
         if let Err(error) = self.units.refresh() {
-            tracing::warn!(error = &error as &dyn std::error::Error, "cannot reload the units file");
+            tracing::warn!(
+                error = &error as &dyn std::error::Error,
+                "cannot reload the units file"
+            );
         }
-        if self.units.unit(self.unit.name()).is_some_and(|unit| unit.owns(slot)) {
+        if self
+            .units
+            .unit(self.unit.name())
+            .is_some_and(|unit| unit.owns(slot))
+        {
             return Ok(());
         }
         let detail = format!("{} does not own slot {}", self.unit.name(), slot.get());
@@ -221,15 +268,28 @@ impl UnitContext {
     // times for each HTTP handler, which doubles an application's compile time.
 
     /// Runs `work` in a read-only snapshot, fenced by the request's epoch.
-    pub fn read<'a, W: TransactionBody>(&'a self, work: &'a W) -> BoxFuture<'a, Result<W::Output, Failure>> {
-        Box::pin(transaction::run(&self.unit, self.epoch, Mode::Read, &self.metrics, work))
+    pub fn read<'a, W: TransactionBody>(
+        &'a self,
+        work: &'a W,
+    ) -> BoxFuture<'a, Result<W::Output, Failure>> {
+        Box::pin(transaction::run(
+            &self.unit,
+            self.epoch,
+            Mode::Read,
+            &self.metrics,
+            work,
+        ))
     }
 
     /// Runs and commits `work`, fenced by the request's epoch. For writes that clients can retry, use
     /// [`UnitContext::once`].
-    pub fn write<'a, W: TransactionBody>(&'a self, work: &'a W) -> BoxFuture<'a, Result<W::Output, Failure>> {
+    pub fn write<'a, W: TransactionBody>(
+        &'a self,
+        work: &'a W,
+    ) -> BoxFuture<'a, Result<W::Output, Failure>> {
         Box::pin(async move {
-            let result = transaction::run(&self.unit, self.epoch, Mode::Write, &self.metrics, work).await;
+            let result =
+                transaction::run(&self.unit, self.epoch, Mode::Write, &self.metrics, work).await;
             self.count_unknown(result)
         })
     }
@@ -243,7 +303,8 @@ impl UnitContext {
     ) -> BoxFuture<'a, Result<Reply, Failure>> {
         Box::pin(async move {
             let table = DedupTable::for_clients(self.key_lookup_sql);
-            let reply = idempotency::once(&self.unit, self.epoch, &self.metrics, &table, key, work).await;
+            let reply =
+                idempotency::once(&self.unit, self.epoch, &self.metrics, &table, key, work).await;
             self.count_unknown(reply)
         })
     }
@@ -251,8 +312,16 @@ impl UnitContext {
     /// Delivers a message at once, without the outbox, and returns its outcome. It takes effect even if the caller's transaction
     /// does not commit, and possibly even if this fails, so it must be harmless by itself, like a reservation.
     pub async fn call(&self, message: &Message) -> Result<MessageOutcome, Failure> {
-        let body = serde_json::to_string(message).map_err(|error| Failure::internal(error.to_string()))?;
-        await_other_unit(post(self.gateway()?, &self.units, message, body, Trace::current())).await
+        let body =
+            serde_json::to_string(message).map_err(|error| Failure::internal(error.to_string()))?;
+        await_other_unit(post(
+            self.gateway()?,
+            &self.units,
+            message,
+            body,
+            Trace::current(),
+        ))
+        .await
     }
 
     /// Returns the owner of an alias that a request has in its body, where gateways do not resolve it.
@@ -263,7 +332,9 @@ impl UnitContext {
     }
 
     fn gateway(&self) -> Result<&reqwest::Client, Failure> {
-        self.gateway.as_ref().ok_or_else(|| Failure::internal("only a server can call other units"))
+        self.gateway
+            .as_ref()
+            .ok_or_else(|| Failure::internal("only a server can call other units"))
     }
 
     pub(crate) fn count_unknown<T>(&self, result: Result<T, Failure>) -> Result<T, Failure> {
@@ -274,9 +345,17 @@ impl UnitContext {
     }
 }
 
-async fn await_other_unit<T>(response: impl Future<Output = Result<T, DeliveryError>>) -> Result<T, Failure> {
-    let outcome = tokio::time::timeout(CALL_TIMEOUT, response).await.ok().and_then(Result::ok);
+async fn await_other_unit<T>(
+    response: impl Future<Output = Result<T, DeliveryError>>,
+) -> Result<T, Failure> {
+    let outcome = tokio::time::timeout(CALL_TIMEOUT, response)
+        .await
+        .ok()
+        .and_then(Result::ok);
     outcome.ok_or_else(|| {
-        Failure::not_executed(Code::Overloaded, "another unit that the request needs is unavailable")
+        Failure::not_executed(
+            Code::Overloaded,
+            "another unit that the request needs is unavailable",
+        )
     })
 }

@@ -33,13 +33,21 @@ pub(crate) async fn post<T: DeserializeOwned>(
     parent: Option<Trace>,
 ) -> Result<T, DeliveryError> {
     let signature = units.secret().sign(body.as_bytes());
-    let url = format!("{}/v1/messages/{}", units.mesh().trim_end_matches('/'), first.to);
+    let url = format!(
+        "{}/v1/messages/{}",
+        units.mesh().trim_end_matches('/'),
+        first.to
+    );
     let request = http.post(url).header(CONTENT_TYPE, "application/json");
     let mut request = request.header(HEADER_IDEMPOTENCY_KEY, first.id.to_string());
     if let Some(parent) = parent {
         request = request.header(TRACEPARENT, parent.to_string());
     }
-    let response = request.header(HEADER_SIGNATURE, signature).body(body).send().await?;
+    let response = request
+        .header(HEADER_SIGNATURE, signature)
+        .body(body)
+        .send()
+        .await?;
     decode(response).await
 }
 
@@ -49,14 +57,21 @@ pub(crate) async fn get_alias(
     units: &Units,
     alias: &str,
 ) -> Result<AliasTarget, DeliveryError> {
-    let url = format!("{}{ALIASES_PATH}{alias}", units.mesh().trim_end_matches('/'));
+    let url = format!(
+        "{}{ALIASES_PATH}{alias}",
+        units.mesh().trim_end_matches('/')
+    );
     decode(http.get(url).send().await?).await
 }
 
 async fn decode<T: DeserializeOwned>(response: reqwest::Response) -> Result<T, DeliveryError> {
     let status = response.status();
     // Only a 200 from the receiver is final. Anything else, including gateway errors, is retried.
-    if status != StatusCode::OK || response.content_length().is_none_or(|n| n > RESPONSE_BYTES_MAX) {
+    if status != StatusCode::OK
+        || response
+            .content_length()
+            .is_none_or(|n| n > RESPONSE_BYTES_MAX)
+    {
         return Err(DeliveryError::Status(status));
     }
     Ok(serde_json::from_slice(&response.bytes().await?)?)

@@ -40,9 +40,21 @@ pub(crate) struct Lane {
 impl Lane {
     /// `starts` has the first slot of each unit.
     pub(crate) fn new(slot: u16, starts: &[u16], is_batched: bool) -> Self {
-        let first = starts.iter().copied().filter(|start| *start <= slot).max().unwrap_or_default();
-        let last = starts.iter().filter(|start| **start > slot).min().map_or(u16::MAX, |next| next - 1);
-        Self { slots: (first, last), is_batched }
+        let first = starts
+            .iter()
+            .copied()
+            .filter(|start| *start <= slot)
+            .max()
+            .unwrap_or_default();
+        let last = starts
+            .iter()
+            .filter(|start| **start > slot)
+            .min()
+            .map_or(u16::MAX, |next| next - 1);
+        Self {
+            slots: (first, last),
+            is_batched,
+        }
     }
 }
 
@@ -75,18 +87,30 @@ impl DeliveryQueue {
     /// The oldest messages of a lane that has room for another request.
     pub(crate) fn take(&mut self) -> Option<(Lane, Vec<Claimed>)> {
         let has_room = |lane: &Lane, state: &LaneState| {
-            state.in_flight < if lane.is_batched { BATCHES_MAX } else { SINGLES_MAX }
+            state.in_flight
+                < if lane.is_batched {
+                    BATCHES_MAX
+                } else {
+                    SINGLES_MAX
+                }
         };
-        let (lane, state) =
-            self.lanes.iter_mut().find(|(lane, state)| !state.waiting.is_empty() && has_room(lane, state))?;
+        let (lane, state) = self
+            .lanes
+            .iter_mut()
+            .find(|(lane, state)| !state.waiting.is_empty() && has_room(lane, state))?;
         let mut bytes = 0;
-        let fitting =
-            state.waiting.iter().take(if lane.is_batched { BATCH_MESSAGES_MAX } else { 1 }).take_while(
-                |claimed| {
-                    bytes += claimed.body.len();
-                    bytes <= BATCH_BYTES_MAX
-                },
-            );
+        let fitting = state
+            .waiting
+            .iter()
+            .take(if lane.is_batched {
+                BATCH_MESSAGES_MAX
+            } else {
+                1
+            })
+            .take_while(|claimed| {
+                bytes += claimed.body.len();
+                bytes <= BATCH_BYTES_MAX
+            });
         let count = fitting.count().max(1);
         state.in_flight += 1;
         Some((*lane, state.waiting.drain(..count).collect()))
@@ -97,22 +121,35 @@ impl DeliveryQueue {
         let state = self.lanes.entry(lane).or_default();
         state.in_flight -= 1;
         // A long gap between deliveries is an outage, not an overload.
-        let is_steady = state.finished_at.replace(now).is_some_and(|last| now - last < STANDING_MAX);
+        let is_steady = state
+            .finished_at
+            .replace(now)
+            .is_some_and(|last| now - last < STANDING_MAX);
         state.standing_since = (state.waiting.len() > BATCH_MESSAGES_MAX)
             .then(|| state.standing_since.filter(|_| is_steady).unwrap_or(now));
         for id in ids {
             self.ids.remove(id);
         }
         for claimed in singles {
-            self.push(Lane { is_batched: false, ..lane }, claimed);
+            self.push(
+                Lane {
+                    is_batched: false,
+                    ..lane
+                },
+                claimed,
+            );
         }
     }
 
     /// The slots whose backlog has reached the limit.
     pub(crate) fn congested(&self) -> Vec<RangeInclusive<u16>> {
         let full = self.lanes.iter().filter(|(_, state)| {
-            let standing = state.standing_since.zip(state.finished_at).map(|(since, last)| last - since);
-            state.waiting.len() >= BACKLOG_MAX || standing.is_some_and(|standing| standing >= STANDING_MAX)
+            let standing = state
+                .standing_since
+                .zip(state.finished_at)
+                .map(|(since, last)| last - since);
+            state.waiting.len() >= BACKLOG_MAX
+                || standing.is_some_and(|standing| standing >= STANDING_MAX)
         });
         full.map(|(lane, _)| lane.slots.0..=lane.slots.1).collect()
     }
@@ -131,16 +168,25 @@ mod tests {
             kind: String::new(),
             payload: ().into(),
         };
-        Claimed { message, body: "{}".to_owned(), trace: None }
+        Claimed {
+            message,
+            body: "{}".to_owned(),
+            trace: None,
+        }
     }
 
     #[test]
     fn dead_destination_is_bounded_and_delays_no_other() {
-        let (mut queue, dead, live) =
-            (DeliveryQueue::default(), Lane::new(199, &STARTS, true), Lane::new(200, &STARTS, true));
+        let (mut queue, dead, live) = (
+            DeliveryQueue::default(),
+            Lane::new(199, &STARTS, true),
+            Lane::new(200, &STARTS, true),
+        );
         (0..3 * BACKLOG_MAX).for_each(|id| queue.push(dead, claimed(id)));
         assert_eq!(queue.ids.len(), 2 * BACKLOG_MAX);
-        let sizes: Vec<usize> = std::iter::from_fn(|| queue.take()).map(|(_, batch)| batch.len()).collect();
+        let sizes: Vec<usize> = std::iter::from_fn(|| queue.take())
+            .map(|(_, batch)| batch.len())
+            .collect();
         assert_eq!(sizes, [BATCH_MESSAGES_MAX; BATCHES_MAX]);
         queue.push(live, claimed(usize::MAX));
         assert_eq!(queue.take().unwrap().0, live);
@@ -149,8 +195,11 @@ mod tests {
 
     #[test]
     fn standing_backlog_is_congested_until_it_drains() {
-        let (mut queue, lane, start) =
-            (DeliveryQueue::default(), Lane::new(5, &STARTS, true), Instant::now());
+        let (mut queue, lane, start) = (
+            DeliveryQueue::default(),
+            Lane::new(5, &STARTS, true),
+            Instant::now(),
+        );
         (0..8 * BATCH_MESSAGES_MAX).for_each(|id| queue.push(lane, claimed(id)));
         let congested = [0, 5, 6, 7, 8, 9, 10].map(|second| {
             queue.take().unwrap();
@@ -171,8 +220,9 @@ mod tests {
         queue.push(lane, claimed(2));
         assert!(ids.len() == 2 && queue.take().is_none());
         queue.finish(lane, &ids, batch, Instant::now());
-        let singles: Vec<_> =
-            std::iter::from_fn(|| queue.take()).map(|(lane, batch)| (lane.is_batched, batch.len())).collect();
+        let singles: Vec<_> = std::iter::from_fn(|| queue.take())
+            .map(|(lane, batch)| (lane.is_batched, batch.len()))
+            .collect();
         assert_eq!(singles, [(false, 1); 2]);
     }
 }

@@ -37,10 +37,13 @@ impl<S: Sync, T: DeserializeOwned + Serialize, const BYTES_MAX: usize> FromReque
         let key = stored_key(&request)?;
         let (parts, body) = request.into_parts();
         let body: T = body::json(&parts.headers, body, BYTES_MAX).await?;
-        let canonical =
-            canonical(&body).map_err(|error| Rejection::new(Code::RequestInvalid, error.to_string()))?;
+        let canonical = canonical(&body)
+            .map_err(|error| Rejection::new(Code::RequestInvalid, error.to_string()))?;
         let path = parts.uri.path().as_bytes();
-        let key = RequestKey::new(key, &[parts.method.as_str().as_bytes(), path, canonical.as_bytes()]);
+        let key = RequestKey::new(
+            key,
+            &[parts.method.as_str().as_bytes(), path, canonical.as_bytes()],
+        );
         Ok(Self { key, body })
     }
 }
@@ -60,12 +63,17 @@ pub struct KeyedWrite<T, const BYTES_MAX: usize = BODY_BYTES_MAX> {
     pub body: T,
 }
 
-impl<S: Sync, T: DeserializeOwned, const BYTES_MAX: usize> FromRequest<S> for KeyedWrite<T, BYTES_MAX> {
+impl<S: Sync, T: DeserializeOwned, const BYTES_MAX: usize> FromRequest<S>
+    for KeyedWrite<T, BYTES_MAX>
+{
     type Rejection = Rejection;
     async fn from_request(request: Request, _: &S) -> Result<Self, Rejection> {
         let key = stored_key(&request)?;
         let (parts, body) = request.into_parts();
-        Ok(Self { key, body: body::json(&parts.headers, body, BYTES_MAX).await? })
+        Ok(Self {
+            key,
+            body: body::json(&parts.headers, body, BYTES_MAX).await?,
+        })
     }
 }
 
@@ -89,7 +97,10 @@ pub(crate) fn key_of(headers: &HeaderMap) -> Result<String, Rejection> {
     };
     let text = value.to_str().unwrap_or_default();
     if values.next().is_some() {
-        return Err(Rejection::new(Code::RequestInvalid, "send one Idempotency-Key"));
+        return Err(Rejection::new(
+            Code::RequestInvalid,
+            "send one Idempotency-Key",
+        ));
     }
     Ok(check_key(text)?.to_owned())
 }
@@ -125,7 +136,11 @@ impl<S: Sync, T: DeserializeOwned> FromRequestParts<S> for Parameters<T> {
     type Rejection = Rejection;
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Rejection> {
         let query = Query::try_from_uri(&parts.uri);
-        Ok(Self(query.map_err(|error| Rejection::new(Code::RequestInvalid, error.body_text()))?.0))
+        Ok(Self(
+            query
+                .map_err(|error| Rejection::new(Code::RequestInvalid, error.body_text()))?
+                .0,
+        ))
     }
 }
 
@@ -137,7 +152,10 @@ mod tests {
     fn validates_keys() {
         let of = |text: &str| {
             let mut headers = HeaderMap::new();
-            headers.insert(HEADER_IDEMPOTENCY_KEY, http::HeaderValue::from_bytes(text.as_bytes()).unwrap());
+            headers.insert(
+                HEADER_IDEMPOTENCY_KEY,
+                http::HeaderValue::from_bytes(text.as_bytes()).unwrap(),
+            );
             key_of(&headers).map_err(|rejection| rejection.0.platform_code().unwrap())
         };
         assert_eq!(of("3f2a-b").unwrap(), "3f2a-b");

@@ -65,17 +65,26 @@ impl Failure {
 
     /// A violated invariant.
     pub fn internal(message: impl Into<String>) -> Self {
-        Self::Internal { message: message.into(), source: None }
+        Self::Internal {
+            message: message.into(),
+            source: None,
+        }
     }
 
     /// A request that was not executed and may be retried.
     pub fn not_executed(code: impl ErrorCode, detail: impl Into<String>) -> Self {
-        Self::NotExecuted { problem: retryable(code, detail), source: None }
+        Self::NotExecuted {
+            problem: retryable(code, detail),
+            source: None,
+        }
     }
 
     /// The unit is temporarily unavailable.
     pub(crate) fn unavailable(detail: &str, source: Option<tokio_postgres::Error>) -> Self {
-        Self::NotExecuted { problem: retryable(Code::UnitUnavailable, detail), source }
+        Self::NotExecuted {
+            problem: retryable(Code::UnitUnavailable, detail),
+            source,
+        }
     }
 
     /// Classifies an error raised before COMMIT was sent, when nothing can have been committed.
@@ -92,7 +101,10 @@ impl Failure {
         };
         match classify(&state) {
             ErrorClass::Moved => Self::NotExecuted {
-                problem: retryable(Code::UnitMoved, "the request's epoch or slots do not match the unit's"),
+                problem: retryable(
+                    Code::UnitMoved,
+                    "the request's epoch or slots do not match the unit's",
+                ),
                 source: Some(error),
             },
             ErrorClass::Unavailable(detail) => Self::unavailable(detail, Some(error)),
@@ -102,9 +114,10 @@ impl Failure {
             },
             ErrorClass::LockTimeout => Self::LockTimeout(error),
             ErrorClass::Conflict => Self::Conflict(error),
-            ErrorClass::Internal => {
-                Self::Internal { message: "a statement failed".into(), source: Some(error) }
-            }
+            ErrorClass::Internal => Self::Internal {
+                message: "a statement failed".into(),
+                source: Some(error),
+            },
         }
     }
 
@@ -114,20 +127,31 @@ impl Failure {
         if error.as_db_error().is_some_and(is_certain_rollback) {
             Self::before_commit(error)
         } else {
-            Self::Unknown { reason: "COMMIT failed", source: Some(error) }
+            Self::Unknown {
+                reason: "COMMIT failed",
+                source: Some(error),
+            }
         }
     }
 
     /// Classifies an error of `dujiang.after_commit`: the commit exists locally and may or may not survive a failover.
     pub(crate) fn unreplicated(error: tokio_postgres::Error) -> Self {
-        Self::Unknown { reason: "the commit is not proven to be replicated", source: Some(error) }
+        Self::Unknown {
+            reason: "the commit is not proven to be replicated",
+            source: Some(error),
+        }
     }
 
     /// Whether the connection was lost or the database shut down.
     pub(crate) fn is_broken_connection(&self) -> bool {
         match self {
-            Self::NotExecuted { source: Some(error), .. } => {
-                error.is_closed() || is_connection_error(error) || error.code().is_some_and(is_shutdown)
+            Self::NotExecuted {
+                source: Some(error),
+                ..
+            } => {
+                error.is_closed()
+                    || is_connection_error(error)
+                    || error.code().is_some_and(is_shutdown)
             }
             _ => false,
         }
@@ -137,16 +161,28 @@ impl Failure {
     pub(crate) fn duplicate(&self) -> Self {
         match self {
             Self::Rejected(problem) => Self::Rejected(problem.clone()),
-            Self::NotExecuted { problem, .. } => Self::NotExecuted { problem: problem.clone(), source: None },
+            Self::NotExecuted { problem, .. } => Self::NotExecuted {
+                problem: problem.clone(),
+                source: None,
+            },
             Self::Conflict(_) | Self::LockTimeout(_) => Self::contended(),
-            Self::Unknown { reason, .. } => Self::Unknown { reason, source: None },
-            Self::Internal { message, .. } => Self::Internal { message: message.clone(), source: None },
+            Self::Unknown { reason, .. } => Self::Unknown {
+                reason,
+                source: None,
+            },
+            Self::Internal { message, .. } => Self::Internal {
+                message: message.clone(),
+                source: None,
+            },
         }
     }
 
     /// Not executed because of lock contention.
     pub fn contended() -> Self {
-        Self::not_executed(Code::Overloaded, "too many concurrent requests for the same rows")
+        Self::not_executed(
+            Code::Overloaded,
+            "too many concurrent requests for the same rows",
+        )
     }
 
     /// Converts the failure into the client's response, hiding internal details.
@@ -195,8 +231,12 @@ fn classify(state: &SqlState) -> ErrorClass {
         return ErrorClass::LockTimeout;
     }
     // After a unique violation, the retry sees the concurrently inserted row.
-    if [SqlState::T_R_SERIALIZATION_FAILURE, SqlState::T_R_DEADLOCK_DETECTED, SqlState::UNIQUE_VIOLATION]
-        .contains(state)
+    if [
+        SqlState::T_R_SERIALIZATION_FAILURE,
+        SqlState::T_R_DEADLOCK_DETECTED,
+        SqlState::UNIQUE_VIOLATION,
+    ]
+    .contains(state)
     {
         return ErrorClass::Conflict;
     }
@@ -223,7 +263,12 @@ fn classify(state: &SqlState) -> ErrorClass {
 }
 
 fn is_shutdown(state: &SqlState) -> bool {
-    [SqlState::ADMIN_SHUTDOWN, SqlState::CRASH_SHUTDOWN, SqlState::CANNOT_CONNECT_NOW].contains(state)
+    [
+        SqlState::ADMIN_SHUTDOWN,
+        SqlState::CRASH_SHUTDOWN,
+        SqlState::CANNOT_CONNECT_NOW,
+    ]
+    .contains(state)
 }
 
 /// Errors of class 23 (constraints, the deferred ones too) and 40 (rollback), and those of
@@ -239,7 +284,10 @@ fn is_certain_rollback(error: &DbError) -> bool {
 
 fn is_connection_error(error: &tokio_postgres::Error) -> bool {
     use std::error::Error;
-    error.is_closed() || error.source().is_some_and(<dyn Error>::is::<std::io::Error>)
+    error.is_closed()
+        || error
+            .source()
+            .is_some_and(<dyn Error>::is::<std::io::Error>)
 }
 
 #[cfg(test)]

@@ -53,14 +53,27 @@ impl Drop for Gauges<'_> {
 
 /// Runs until it is dropped. A failed round is left to the next one.
 pub(crate) async fn run(unit: &Unit, epoch: Epoch, metrics: &Metrics) -> Infallible {
-    let gauges = Gauges(metrics, UnitLabels { unit: unit.name().to_string() });
+    let gauges = Gauges(
+        metrics,
+        UnitLabels {
+            unit: unit.name().to_string(),
+        },
+    );
     let measure = async {
         loop {
             if let Ok([row]) =
-                transaction::run(unit, epoch, Mode::Read, metrics, &Statement(BACKLOG)).await.as_deref()
+                transaction::run(unit, epoch, Mode::Read, metrics, &Statement(BACKLOG))
+                    .await
+                    .as_deref()
             {
-                metrics.backlog.get_or_create(&gauges.1).set(row.try_get(0).unwrap_or_default());
-                metrics.backlog_age.get_or_create(&gauges.1).set(row.try_get(1).unwrap_or_default());
+                metrics
+                    .backlog
+                    .get_or_create(&gauges.1)
+                    .set(row.try_get(0).unwrap_or_default());
+                metrics
+                    .backlog_age
+                    .get_or_create(&gauges.1)
+                    .set(row.try_get(1).unwrap_or_default());
             }
             tokio::time::sleep(MEASURE_INTERVAL).await;
         }

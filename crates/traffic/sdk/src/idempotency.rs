@@ -41,7 +41,10 @@ impl RequestKey {
             hash.update((part.len() as u64).to_be_bytes());
             hash.update(part);
         }
-        Self { key: key.into(), hash: hash.finalize().into() }
+        Self {
+            key: key.into(),
+            hash: hash.finalize().into(),
+        }
     }
 
     /// The key as it is stored: with the caller's scope, if there is one.
@@ -89,12 +92,25 @@ impl IdempotencyRecords {
 
     /// Iterates over the records.
     pub fn iter(&self) -> impl Iterator<Item = IdempotencyRecord<'_>> {
-        let columns = self.keys.iter().zip(&self.hashes).zip(self.statuses.iter().zip(&self.bodies));
-        columns.map(|((key, hash), (&status, body))| IdempotencyRecord { key, hash, status, body })
+        let columns = self
+            .keys
+            .iter()
+            .zip(&self.hashes)
+            .zip(self.statuses.iter().zip(&self.bodies));
+        columns.map(|((key, hash), (&status, body))| IdempotencyRecord {
+            key,
+            hash,
+            status,
+            body,
+        })
     }
 
     /// Adds a rejection, and returns its response.
-    pub fn reject(&mut self, key: &RequestKey, problem: &Problem) -> Result<StoredResponse, Failure> {
+    pub fn reject(
+        &mut self,
+        key: &RequestKey,
+        problem: &Problem,
+    ) -> Result<StoredResponse, Failure> {
         Ok(self.add(key, StoredResponse::rejection(problem)?))
     }
 
@@ -109,8 +125,12 @@ impl IdempotencyRecords {
 
     /// The insert statement, or `None` if there are no records.
     pub fn record(&self) -> Option<BoundStatement<'_>> {
-        let insert =
-            || BoundStatement::new(INSERT_ALL, &[&self.keys, &self.hashes, &self.statuses, &self.bodies]);
+        let insert = || {
+            BoundStatement::new(
+                INSERT_ALL,
+                &[&self.keys, &self.hashes, &self.statuses, &self.bodies],
+            )
+        };
         (!self.keys.is_empty()).then(insert)
     }
 }
@@ -137,9 +157,15 @@ impl IdempotencyRecord<'_> {
         if !self.matches(key) {
             return Err(Failure::Rejected(RequestKey::reused()));
         }
-        let status =
-            u16::try_from(self.status).map_err(|_| Failure::internal("the stored HTTP status is invalid"))?;
-        Ok(Reply { outcome: StoredResponse { status, body: self.body.to_owned() }, replayed: true })
+        let status = u16::try_from(self.status)
+            .map_err(|_| Failure::internal("the stored HTTP status is invalid"))?;
+        Ok(Reply {
+            outcome: StoredResponse {
+                status,
+                body: self.body.to_owned(),
+            },
+            replayed: true,
+        })
     }
 }
 
@@ -153,8 +179,12 @@ pub struct StoredResponse {
 impl StoredResponse {
     /// A response with a JSON body.
     pub fn json(status: StatusCode, body: &impl Serialize) -> Result<Self, Failure> {
-        let body = serde_json::to_string(body).map_err(|error| Failure::internal(error.to_string()))?;
-        Ok(Self { status: status.as_u16(), body })
+        let body =
+            serde_json::to_string(body).map_err(|error| Failure::internal(error.to_string()))?;
+        Ok(Self {
+            status: status.as_u16(),
+            body,
+        })
     }
 
     /// HTTP status.
@@ -168,7 +198,8 @@ impl StoredResponse {
     }
 
     fn rejection(problem: &Problem) -> Result<Self, Failure> {
-        let status = StatusCode::from_u16(problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        let status =
+            StatusCode::from_u16(problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         Self::json(status, problem)
     }
 }
@@ -184,11 +215,20 @@ pub struct Reply {
 
 impl IntoResponse for Reply {
     fn into_response(self) -> Response {
-        let status = StatusCode::from_u16(self.outcome.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        let media_type = if self.outcome.status >= 400 { PROBLEM_MEDIA_TYPE } else { "application/json" };
-        let mut response = (status, [(CONTENT_TYPE, media_type)], self.outcome.body).into_response();
+        let status =
+            StatusCode::from_u16(self.outcome.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        let media_type = if self.outcome.status >= 400 {
+            PROBLEM_MEDIA_TYPE
+        } else {
+            "application/json"
+        };
+        let mut response =
+            (status, [(CONTENT_TYPE, media_type)], self.outcome.body).into_response();
         if self.replayed {
-            response.headers_mut().insert(HEADER_IDEMPOTENCY_REPLAYED, HeaderValue::from_static("true"));
+            response.headers_mut().insert(
+                HEADER_IDEMPOTENCY_REPLAYED,
+                HeaderValue::from_static("true"),
+            );
         }
         response
     }
@@ -207,7 +247,10 @@ pub(crate) struct DedupTable {
 impl DedupTable {
     /// The table for clients' idempotency keys.
     pub(crate) fn for_clients(application_lookup: &'static str) -> Self {
-        Self { application_lookup: Some(application_lookup), ..CLIENT }
+        Self {
+            application_lookup: Some(application_lookup),
+            ..CLIENT
+        }
     }
 }
 
@@ -230,7 +273,10 @@ pub(crate) const INBOX: DedupTable = DedupTable {
 
 /// Stores a rejection with status 200, so that the sender can distinguish it from a gateway error.
 fn message_rejection(problem: &Problem) -> Result<StoredResponse, Failure> {
-    let outcome = MessageOutcome::Rejected { code: problem.code.clone(), detail: problem.detail.clone() };
+    let outcome = MessageOutcome::Rejected {
+        code: problem.code.clone(),
+        detail: problem.detail.clone(),
+    };
     StoredResponse::json(StatusCode::OK, &outcome)
 }
 
@@ -245,7 +291,8 @@ const INSERT_ALL: &str = "
 /// A rejection rolls back to here, which keeps the lock on the key.
 const SAVEPOINT: &str = "SAVEPOINT work";
 /// Forces a commit record, and thus a wait for the sync set at a WAL position after the original commit.
-pub(crate) const FORCE_COMMIT_RECORD: &str = "SELECT pg_logical_emit_message(true, 'dujiang.replay', '')";
+pub(crate) const FORCE_COMMIT_RECORD: &str =
+    "SELECT pg_logical_emit_message(true, 'dujiang.replay', '')";
 
 pub(crate) async fn once<W: TransactionBody<Output = StoredResponse>>(
     unit: &Unit,
@@ -258,15 +305,26 @@ pub(crate) async fn once<W: TransactionBody<Output = StoredResponse>>(
     with_retries(metrics, || async {
         match with_timeout(attempt(unit, epoch, table, key, work)).await? {
             Attempt::First(tx, outcome) => {
-                let (name, hash, status) = (key.as_str(), key.hash.as_slice(), i32::from(outcome.status));
-                tx.commit(&[BoundStatement::new(table.insert, &[&name, &hash, &status, &outcome.body])])
-                    .await?;
-                Ok(Reply { outcome, replayed: false })
+                let (name, hash, status) =
+                    (key.as_str(), key.hash.as_slice(), i32::from(outcome.status));
+                tx.commit(&[BoundStatement::new(
+                    table.insert,
+                    &[&name, &hash, &status, &outcome.body],
+                )])
+                .await?;
+                Ok(Reply {
+                    outcome,
+                    replayed: false,
+                })
             }
             Attempt::Replay(tx, outcome) => {
-                tx.commit(&[BoundStatement::new(FORCE_COMMIT_RECORD, &[])]).await?;
+                tx.commit(&[BoundStatement::new(FORCE_COMMIT_RECORD, &[])])
+                    .await?;
                 metrics.replays.inc();
-                Ok(Reply { outcome, replayed: true })
+                Ok(Reply {
+                    outcome,
+                    replayed: true,
+                })
             }
         }
     })
@@ -293,12 +351,19 @@ async fn attempt<W: TransactionBody<Output = StoredResponse>>(
         BoundStatement::new(table.find, &params),
         BoundStatement::new(SAVEPOINT, &[]),
     ];
-    opening.extend(table.application_lookup.map(|sql| BoundStatement::new(sql, &params)));
+    opening.extend(
+        table
+            .application_lookup
+            .map(|sql| BoundStatement::new(sql, &params)),
+    );
     let (tx, rows) = match Transaction::begin(unit, epoch, Mode::Write, &opening).await {
         // Only the key's lock has been requested so far.
         Err(Failure::LockTimeout(_)) => {
             let detail = "a request with this key is still in progress; retry later";
-            return Err(Failure::Rejected(Problem::new(Code::IdempotencyInProgress, detail)));
+            return Err(Failure::Rejected(Problem::new(
+                Code::IdempotencyInProgress,
+                detail,
+            )));
         }
         start => start?,
     };
@@ -333,7 +398,13 @@ async fn replay(tx: Transaction, key: &RequestKey, first: &Row) -> Result<Attemp
     }
     let status = u16::try_from(first.try_get::<_, i32>(1)?)
         .map_err(|_| Failure::internal("the stored HTTP status is invalid"))?;
-    Ok(Attempt::Replay(tx, StoredResponse { status, body: first.try_get(2)? }))
+    Ok(Attempt::Replay(
+        tx,
+        StoredResponse {
+            status,
+            body: first.try_get(2)?,
+        },
+    ))
 }
 
 #[cfg(test)]

@@ -23,8 +23,7 @@ use crate::transaction::{Transaction, TransactionBody};
 use crate::units::Unit;
 
 /// The subquery hides the array's length from the planner, so one generic plan serves all batch sizes.
-const FIND_ALL: &str =
-    "SELECT key, request_hash, body FROM dujiang_inbox WHERE key = ANY(ARRAY(SELECT unnest($1::text[])))";
+const FIND_ALL: &str = "SELECT key, request_hash, body FROM dujiang_inbox WHERE key = ANY(ARRAY(SELECT unnest($1::text[])))";
 const INSERT_ALL: &str = "
     INSERT INTO dujiang_inbox (key, request_hash, body, status) SELECT *, 200 FROM unnest($1::text[], $2::bytea[], $3::text[])";
 
@@ -60,13 +59,17 @@ struct ReceiveBatch<'a, A> {
 impl<A: Application> TransactionBody for ReceiveBatch<'_, A> {
     type Output = Vec<Option<MessageOutcome>>;
     async fn run(&self, tx: &Transaction) -> Result<Self::Output, Failure> {
-        let malformed =
-            |error: serde_json::Error| Failure::internal(format!("malformed message outcome: {error}"));
+        let malformed = |error: serde_json::Error| {
+            Failure::internal(format!("malformed message outcome: {error}"))
+        };
         let keys: Vec<&str> = self.messages.iter().map(|(key, _)| key.as_str()).collect();
         let rows = tx.query(FIND_ALL, &[&keys]).await?;
-        let stored = rows.iter().map(|row| Ok((row.try_get(0)?, (row.try_get(1)?, row.try_get(2)?))));
+        let stored = rows
+            .iter()
+            .map(|row| Ok((row.try_get(0)?, (row.try_get(1)?, row.try_get(2)?))));
         let stored: HashMap<&str, (&[u8], &str)> = stored.collect::<Result<_, Failure>>()?;
-        let (mut outcomes, mut new, mut seen) = (vec![None; keys.len()], Vec::new(), HashSet::new());
+        let (mut outcomes, mut new, mut seen) =
+            (vec![None; keys.len()], Vec::new(), HashSet::new());
         for (index, (key, message)) in self.messages.iter().enumerate() {
             match stored.get(key.as_str()) {
                 Some((hash, body)) if *hash == key.hash() => {
@@ -79,11 +82,15 @@ impl<A: Application> TransactionBody for ReceiveBatch<'_, A> {
         let messages: Vec<&Message> = new.iter().map(|index| &self.messages[*index].1).collect();
         let decided = self.app.receive_batch(tx, self.unit, &messages).await?;
         if decided.len() != new.len() {
-            return Err(Failure::internal("a batch must return one outcome per message"));
+            return Err(Failure::internal(
+                "a batch must return one outcome per message",
+            ));
         }
         let (mut names, mut hashes, mut bodies) = (Vec::new(), Vec::new(), Vec::new());
-        for (index, outcome) in
-            new.into_iter().zip(decided).filter_map(|(index, outcome)| Some((index, outcome?)))
+        for (index, outcome) in new
+            .into_iter()
+            .zip(decided)
+            .filter_map(|(index, outcome)| Some((index, outcome?)))
         {
             names.push(keys[index]);
             hashes.push(self.messages[index].0.hash());
@@ -113,7 +120,10 @@ async fn receive_batch<A: Application>(
 ) -> Result<Reply, Rejection> {
     let parse = |element: &RawValue| {
         let message: Message = serde_json::from_str(element.get()).map_err(invalid)?;
-        Ok::<_, Rejection>((RequestKey::new(message.id.to_string(), &[element.get().as_bytes()]), message))
+        Ok::<_, Rejection>((
+            RequestKey::new(message.id.to_string(), &[element.get().as_bytes()]),
+            message,
+        ))
     };
     let elements: Vec<&RawValue> = serde_json::from_slice(bytes).map_err(invalid)?;
     let work = ReceiveBatch {
@@ -124,11 +134,17 @@ async fn receive_batch<A: Application>(
     let outcomes = match context.write(&work).await {
         // One message is the cause, and delivering them alone isolates it.
         Err(
-            Failure::Internal { .. } | Failure::Rejected(_) | Failure::Conflict(_) | Failure::LockTimeout(_),
+            Failure::Internal { .. }
+            | Failure::Rejected(_)
+            | Failure::Conflict(_)
+            | Failure::LockTimeout(_),
         ) => vec![None; work.messages.len()],
         result => result?,
     };
-    Ok(Reply { outcome: StoredResponse::json(StatusCode::OK, &outcomes)?, replayed: false })
+    Ok(Reply {
+        outcome: StoredResponse::json(StatusCode::OK, &outcomes)?,
+        replayed: false,
+    })
 }
 
 /// `POST /v1/messages/{to}`, with one message or an array of them. The response to an array is one outcome or `null` for each.
@@ -140,9 +156,15 @@ pub(crate) async fn receive<A: Application>(
     body: Body,
 ) -> Result<Reply, Rejection> {
     let bytes = body::read(body, DELIVERY_BYTES_MAX).await?;
-    let signature = headers.get(HEADER_SIGNATURE).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let signature = headers
+        .get(HEADER_SIGNATURE)
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default();
     if !context.units.secret().verify(&bytes, signature) {
-        return Err(Rejection::new(Code::RequestInvalid, "the message signature is missing or invalid"));
+        return Err(Rejection::new(
+            Code::RequestInvalid,
+            "the message signature is missing or invalid",
+        ));
     }
     if bytes.starts_with(b"[") {
         return receive_batch(&*app, &context, &bytes).await;
@@ -157,7 +179,19 @@ pub(crate) async fn receive<A: Application>(
         ));
     }
     let (key, message) = (RequestKey::new(key, &[&bytes]), Message { to, ..message });
-    let work = Receive { app: &*app, unit: context.unit(), message: &message };
-    let reply = idempotency::once(&context.unit, context.epoch, &context.metrics, &INBOX, &key, &work).await;
+    let work = Receive {
+        app: &*app,
+        unit: context.unit(),
+        message: &message,
+    };
+    let reply = idempotency::once(
+        &context.unit,
+        context.epoch,
+        &context.metrics,
+        &INBOX,
+        &key,
+        &work,
+    )
+    .await;
     Ok(context.count_unknown(reply)?)
 }

@@ -24,7 +24,12 @@ pub async fn local_primaries<A: Application>(
 ) -> Result<Vec<UnitContext>, StartError> {
     let units = open_units(A::NAME, units, secret, &Identity::from_file(identity)?)?;
     let metrics = Arc::new(Metrics::new(|metrics| app.register(metrics)));
-    let state = LayerState { units, metrics, key_lookup_sql: A::KEY_LOOKUP_SQL, gateway: None };
+    let state = LayerState {
+        units,
+        metrics,
+        key_lookup_sql: A::KEY_LOOKUP_SQL,
+        gateway: None,
+    };
     let mut contexts = Vec::new();
     for unit in state.units.all() {
         match migrate_if_primary(&unit, app.migrations()).await {
@@ -39,7 +44,10 @@ pub async fn local_primaries<A: Application>(
     Ok(contexts)
 }
 
-async fn migrate_if_primary(unit: &Unit, migrations: &[Migration]) -> Result<Option<Epoch>, MigrationError> {
+async fn migrate_if_primary(
+    unit: &Unit,
+    migrations: &[Migration],
+) -> Result<Option<Epoch>, MigrationError> {
     let session = unit.pool.dedicated().await?;
     let epoch = primary_epoch(&session).await?;
     if let Some(epoch) = epoch.filter(|_| unit.is_writable()) {

@@ -43,8 +43,13 @@ const REDELIVERY_MAX_S: u64 = 29 * 86_400;
 impl Message {
     /// Whether the inbox may have pruned this message's record, so that applying it could repeat its effect.
     pub(crate) fn is_expired(&self) -> bool {
-        let sent = self.id.get_timestamp().filter(|_| self.id.get_version_num() == 7);
-        sent.is_some_and(|sent| sent.to_unix().0 + REDELIVERY_MAX_S < jsonwebtoken::get_current_timestamp())
+        let sent = self
+            .id
+            .get_timestamp()
+            .filter(|_| self.id.get_version_num() == 7);
+        sent.is_some_and(|sent| {
+            sent.to_unix().0 + REDELIVERY_MAX_S < jsonwebtoken::get_current_timestamp()
+        })
     }
 }
 
@@ -76,7 +81,8 @@ impl Transaction {
     ) -> Result<(), Failure> {
         check_destination(to)?;
         let trace = Trace::current().map(|trace| trace.to_string());
-        self.query(SEND, &[&id, &to, &kind, &payload, &trace]).await?;
+        self.query(SEND, &[&id, &to, &kind, &payload, &trace])
+            .await?;
         self.wake_relay_after_commit();
         Ok(())
     }
@@ -85,7 +91,9 @@ impl Transaction {
 pub(crate) fn check_destination(to: &str) -> Result<(), Failure> {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
     if to.is_empty() || to.len() > DESTINATION_LEN_MAX || !to.bytes().all(plain) {
-        return Err(Failure::internal("a message's destination must be a plain path segment"));
+        return Err(Failure::internal(
+            "a message's destination must be a plain path segment",
+        ));
     }
     Ok(())
 }
@@ -121,8 +129,15 @@ impl Outbox {
 
     /// The insert statement, or `None` if there are no messages.
     pub fn send(&self) -> Option<BoundStatement<'_>> {
-        let Self { ids, to, kinds, payloads, traces } = self;
-        (!ids.is_empty()).then(|| BoundStatement::new(SEND_ALL, &[ids, to, kinds, payloads, traces]))
+        let Self {
+            ids,
+            to,
+            kinds,
+            payloads,
+            traces,
+        } = self;
+        (!ids.is_empty())
+            .then(|| BoundStatement::new(SEND_ALL, &[ids, to, kinds, payloads, traces]))
     }
 
     /// Wakes the relay after the transaction commits.

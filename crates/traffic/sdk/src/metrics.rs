@@ -8,7 +8,9 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Registry, Unit};
 
 /// From a read on loopback to the longest commit.
-const SECONDS_BUCKETS: [f64; 12] = [0.001, 0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0, 15.0];
+const SECONDS_BUCKETS: [f64; 12] = [
+    0.001, 0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0, 15.0,
+];
 
 /// From a single request to the largest batch.
 const BATCH_BUCKETS: [f64; 8] = [1.0, 2.0, 5.0, 10.0, 50.0, 100.0, 500.0, 1_024.0];
@@ -60,13 +62,34 @@ impl Metrics {
         let deliveries = Family::default();
         let (backlog, backlog_age) = (Family::default(), Family::default());
         registry.register("requests", "Completed requests", requests.clone());
-        registry.register_with_unit("request_duration", "Request latency", Unit::Seconds, seconds.clone());
+        registry.register_with_unit(
+            "request_duration",
+            "Request latency",
+            Unit::Seconds,
+            seconds.clone(),
+        );
         registry.register("batch_requests", "Requests per batch", batches.clone());
-        registry.register("transaction_retries", "Transactions retried after a conflict", retries.clone());
-        registry.register("outcomes_unknown", "Commits whose outcome is not known", unknown.clone());
+        registry.register(
+            "transaction_retries",
+            "Transactions retried after a conflict",
+            retries.clone(),
+        );
+        registry.register(
+            "outcomes_unknown",
+            "Commits whose outcome is not known",
+            unknown.clone(),
+        );
         registry.register("replays", "Idempotent writes replayed", replays.clone());
-        registry.register("deliveries", "Messages to other units by outcome", deliveries.clone());
-        registry.register("message_backlog", "Messages whose outcome is open", backlog.clone());
+        registry.register(
+            "deliveries",
+            "Messages to other units by outcome",
+            deliveries.clone(),
+        );
+        registry.register(
+            "message_backlog",
+            "Messages whose outcome is open",
+            backlog.clone(),
+        );
         registry.register_with_unit(
             "message_backlog_age",
             "Age of the oldest such message",

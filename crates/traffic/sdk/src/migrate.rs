@@ -25,7 +25,10 @@ pub(crate) enum MigrationError {
         "migration {version} of {component} was edited after it was applied (checksum mismatch); \
          restore its original text and put the change in a new migration"
     )]
-    Edited { component: &'static str, version: i32 },
+    Edited {
+        component: &'static str,
+        version: i32,
+    },
     #[error(transparent)]
     Database(#[from] Failure),
 }
@@ -36,8 +39,11 @@ impl From<tokio_postgres::Error> for MigrationError {
     }
 }
 
-const SDK: &[Migration] =
-    &[Migration { component: "sdk", version: 1, sql: include_str!("sql/001_baseline.sql") }];
+const SDK: &[Migration] = &[Migration {
+    component: "sdk",
+    version: 1,
+    sql: include_str!("sql/001_baseline.sql"),
+}];
 
 const TABLE: &str = "CREATE TABLE IF NOT EXISTS dujiang_migrations (
     component text NOT NULL,
@@ -48,7 +54,8 @@ const TABLE: &str = "CREATE TABLE IF NOT EXISTS dujiang_migrations (
 )";
 const TABLE_EXISTS: &str = "SELECT WHERE to_regclass('dujiang_migrations') IS NOT NULL";
 const APPLIED: &str = "SELECT component, version, checksum FROM dujiang_migrations";
-const RECORD: &str = "INSERT INTO dujiang_migrations (component, version, checksum) VALUES ($1, $2, $3)";
+const RECORD: &str =
+    "INSERT INTO dujiang_migrations (component, version, checksum) VALUES ($1, $2, $3)";
 
 /// Applies all migrations to an empty database. An advisory lock serializes concurrent instances. After an error, drop the session.
 pub(crate) async fn migrate(
@@ -56,10 +63,20 @@ pub(crate) async fn migrate(
     epoch: Epoch,
     app: &[Migration],
 ) -> Result<(), MigrationError> {
-    let has_table = !session.query(BoundStatement::new(TABLE_EXISTS, &[])).await?.is_empty();
+    let has_table = !session
+        .query(BoundStatement::new(TABLE_EXISTS, &[]))
+        .await?
+        .is_empty();
     if has_table {
-        for Migration { component, version, .. } in pending(session, app).await? {
-            tracing::warn!(component, version, "a migration is pending; run `dujiang db migrate`");
+        for Migration {
+            component, version, ..
+        } in pending(session, app).await?
+        {
+            tracing::warn!(
+                component,
+                version,
+                "a migration is pending; run `dujiang db migrate`"
+            );
         }
         return Ok(());
     }
@@ -70,9 +87,19 @@ pub(crate) async fn migrate(
     );
     session.batch(&begin).await?;
     // Read again under the lock.
-    for Migration { component, version, sql } in pending(session, app).await? {
+    for Migration {
+        component,
+        version,
+        sql,
+    } in pending(session, app).await?
+    {
         session.batch(sql).await?;
-        session.query(BoundStatement::new(RECORD, &[&component, &version, &checksum(sql)])).await?;
+        session
+            .query(BoundStatement::new(
+                RECORD,
+                &[&component, &version, &checksum(sql)],
+            ))
+            .await?;
         tracing::info!(component, version, "migration applied");
     }
     let warnings = session.warnings();
@@ -80,7 +107,11 @@ pub(crate) async fn migrate(
     commit.map_err(Failure::at_commit)?;
     replicated.map_err(Failure::unreplicated)?;
     if session.warnings() != warnings {
-        return Err(Failure::Unknown { reason: "the migration's commit is local only", source: None }.into());
+        return Err(Failure::Unknown {
+            reason: "the migration's commit is local only",
+            source: None,
+        }
+        .into());
     }
     Ok(())
 }
@@ -90,10 +121,15 @@ async fn pending(session: &Session, app: &[Migration]) -> Result<Vec<Migration>,
     let mut pending = [SDK, app].concat();
     for row in session.query(BoundStatement::new(APPLIED, &[])).await? {
         let applied: (&str, i32) = (row.try_get(0)?, row.try_get(1)?);
-        if let Some(index) =
-            pending.iter().position(|migration| (migration.component, migration.version) == applied)
+        if let Some(index) = pending
+            .iter()
+            .position(|migration| (migration.component, migration.version) == applied)
         {
-            let Migration { component, version, sql } = pending.remove(index);
+            let Migration {
+                component,
+                version,
+                sql,
+            } = pending.remove(index);
             if row.try_get::<_, &[u8]>(2)? != checksum(sql) {
                 return Err(MigrationError::Edited { component, version });
             }

@@ -16,7 +16,11 @@ pub struct PollInterval {
 impl PollInterval {
     /// Starts at `min`, and reaches `max` after ten times `max` without work.
     pub fn new(min: Duration, max: Duration) -> Self {
-        Self { min, max, last_work: Instant::now() }
+        Self {
+            min,
+            max,
+            last_work: Instant::now(),
+        }
     }
 
     /// Returns the pause after a poll.
@@ -24,6 +28,8 @@ impl PollInterval {
         if found_work {
             self.last_work = Instant::now();
         }
-        (self.last_work.elapsed() / IDLE_DIVISOR).min(self.max).max(self.min)
+        (self.last_work.elapsed() / IDLE_DIVISOR)
+            .min(self.max)
+            .max(self.min)
     }
 }

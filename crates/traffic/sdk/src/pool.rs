@@ -89,7 +89,11 @@ struct Window {
 impl Window {
     fn initial() -> Self {
         let semaphore = Arc::new(Semaphore::new(SESSIONS_INITIAL));
-        Self { semaphore, granted: SESSIONS_INITIAL, grown_at: Instant::now() }
+        Self {
+            semaphore,
+            granted: SESSIONS_INITIAL,
+            grown_at: Instant::now(),
+        }
     }
 }
 
@@ -111,7 +115,8 @@ impl SlowStart {
     /// Raises the limit by one if no permit is free, at most once per interval.
     fn grow(&self) {
         let mut window = lock(&self.0);
-        let due = window.semaphore.available_permits() == 0 && window.grown_at.elapsed() >= GROW_INTERVAL;
+        let due =
+            window.semaphore.available_permits() == 0 && window.grown_at.elapsed() >= GROW_INTERVAL;
         if window.granted < SESSIONS_MAX && due {
             window.granted += 1;
             window.grown_at = Instant::now();
@@ -156,7 +161,11 @@ impl managed::Manager for SessionManager {
         Box::pin(async { Session::connect(&self.config(), &self.tls).await }).await
     }
 
-    async fn recycle(&self, session: &mut Session, _: &Metrics) -> RecycleResult<tokio_postgres::Error> {
+    async fn recycle(
+        &self,
+        session: &mut Session,
+        _: &Metrics,
+    ) -> RecycleResult<tokio_postgres::Error> {
         // No health check: a dead session fails at BEGIN, which is retried.
         if session.is_closed() {
             self.limiter.reset();
@@ -167,7 +176,12 @@ impl managed::Manager for SessionManager {
 }
 
 impl Pool {
-    pub(crate) fn new(entry: &LocalUnit, secret: &Keyring, tls: Tls, application_name: &str) -> Self {
+    pub(crate) fn new(
+        entry: &LocalUnit,
+        secret: &Keyring,
+        tls: Tls,
+        application_name: &str,
+    ) -> Self {
         let mut config = Config::new();
         config
             .host(&entry.host)
@@ -182,10 +196,16 @@ impl Pool {
             .keepalives_idle(KEEPALIVE_IDLE)
             .keepalives_interval(KEEPALIVE_INTERVAL)
             .keepalives_retries(KEEPALIVE_RETRIES);
-        let timeouts =
-            Timeouts { wait: Some(WAIT_MAX), create: Some(CONNECT_MAX), recycle: Some(CONNECT_MAX) };
+        let timeouts = Timeouts {
+            wait: Some(WAIT_MAX),
+            create: Some(CONNECT_MAX),
+            recycle: Some(CONNECT_MAX),
+        };
         let limiter = Arc::new(SlowStart(Mutex::new(Window::initial())));
-        let credential = (entry.unit.clone(), credential_name(&entry.role, entry.password_generation));
+        let credential = (
+            entry.unit.clone(),
+            credential_name(&entry.role, entry.password_generation),
+        );
         let manager = SessionManager {
             config,
             keyring: secret.clone(),
@@ -205,27 +225,44 @@ impl Pool {
 
     /// Acquires a session.
     pub(crate) async fn get(&self) -> Result<PooledSession, Failure> {
-        let in_use =
-            || Failure::not_executed(Code::Overloaded, "every session to the unit's database is in use");
+        let in_use = || {
+            Failure::not_executed(
+                Code::Overloaded,
+                "every session to the unit's database is in use",
+            )
+        };
         let permit = self.limiter.acquire().await.ok_or_else(in_use)?;
         let session = self.sessions.get().await.map_err(|error| match error {
             PoolError::Timeout(TimeoutType::Wait) => in_use(),
             PoolError::Backend(error) => not_connected(error),
             // A new units file replaced the pool after this request was admitted.
-            PoolError::Closed => Failure::not_executed(Code::UnitMoved, "the unit's database has moved"),
+            PoolError::Closed => {
+                Failure::not_executed(Code::UnitMoved, "the unit's database has moved")
+            }
             _ => Failure::unavailable("timed out connecting to the database", None),
         })?;
         if Object::metrics(&session).recycle_count > 0 {
             self.limiter.grow();
         }
-        Ok(PooledSession { session, _permit: permit })
+        Ok(PooledSession {
+            session,
+            _permit: permit,
+        })
     }
 
     /// Opens a long-lived session outside the pool.
     pub(crate) async fn dedicated(&self) -> Result<Session, Failure> {
-        match tokio::time::timeout(CONNECT_MAX, managed::Manager::create(self.sessions.manager())).await {
+        match tokio::time::timeout(
+            CONNECT_MAX,
+            managed::Manager::create(self.sessions.manager()),
+        )
+        .await
+        {
             Ok(session) => session.map_err(not_connected),
-            Err(_) => Err(Failure::unavailable("timed out connecting to the database", None)),
+            Err(_) => Err(Failure::unavailable(
+                "timed out connecting to the database",
+                None,
+            )),
         }
     }
 
@@ -263,17 +300,31 @@ mod tests {
         let entry = serde_json::json!({"unit": "unit-1", "application": "app", "host": "127.0.0.1", "port": 1,
             "database": "app", "role": "app", "password_generation": 1, "slots": [], "home": true});
         let entry: LocalUnit = serde_json::from_value(entry).unwrap();
-        let (master, file) = (Keyring::new(b"key"), tempfile::NamedTempFile::new().unwrap());
+        let (master, file) = (
+            Keyring::new(b"key"),
+            tempfile::NamedTempFile::new().unwrap(),
+        );
         let write = |generation| {
-            let keys = master.export([(&entry.unit, &dujiang_api::AppId::new("app").unwrap(), generation)]);
+            let keys = master.export([(
+                &entry.unit,
+                &dujiang_api::AppId::new("app").unwrap(),
+                generation,
+            )]);
             std::fs::write(&file, serde_json::to_vec(&keys).unwrap()).unwrap();
         };
         write(0);
-        let pool =
-            Pool::new(&entry, &Keyring::read(file.path()).unwrap(), crate::testing::database_tls(), "test");
+        let pool = Pool::new(
+            &entry,
+            &Keyring::read(file.path()).unwrap(),
+            crate::testing::database_tls(),
+            "test",
+        );
         write(1);
         let expected = master.password(&entry.unit, "app/1");
-        assert_eq!(pool.sessions.manager().config().get_password(), Some(expected.as_bytes()));
+        assert_eq!(
+            pool.sessions.manager().config().get_password(),
+            Some(expected.as_bytes())
+        );
     }
 
     #[tokio::test]
@@ -298,7 +349,10 @@ mod tests {
         assert_eq!(granted(&limiter), SESSIONS_MAX);
         limiter.reset();
         assert_eq!(granted(&limiter), SESSIONS_INITIAL);
-        assert!(limiter.acquire().await.is_some(), "old permits do not count after a reset");
+        assert!(
+            limiter.acquire().await.is_some(),
+            "old permits do not count after a reset"
+        );
     }
 
     #[tokio::test]

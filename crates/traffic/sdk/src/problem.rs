@@ -34,7 +34,10 @@ impl From<Failure> for Rejection {
                 tracing::error!(error = &failure as &dyn std::error::Error, "internal error");
             }
             Failure::Unknown { .. } => {
-                tracing::warn!(error = &failure as &dyn std::error::Error, "outcome unknown");
+                tracing::warn!(
+                    error = &failure as &dyn std::error::Error,
+                    "outcome unknown"
+                );
             }
             Failure::NotExecuted { .. } | Failure::Conflict(_) | Failure::LockTimeout(_) => {
                 tracing::debug!(error = &failure as &dyn std::error::Error, "not executed");
@@ -50,9 +53,14 @@ impl IntoResponse for Rejection {
         let mut response = problem_response(&self.0);
         if response.status() == StatusCode::UNAUTHORIZED {
             // RFC 6750, section 3.1: no error code unless a token was presented.
-            let challenge =
-                if self.0.code == Code::TokenInvalid { r#"Bearer error="invalid_token""# } else { "Bearer" };
-            response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
+            let challenge = if self.0.code == Code::TokenInvalid {
+                r#"Bearer error="invalid_token""#
+            } else {
+                "Bearer"
+            };
+            response
+                .headers_mut()
+                .insert(WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
         }
         response
     }

@@ -52,8 +52,7 @@ const CLAIM: &str = "
     )) AND state || '' = 'pending'
     RETURNING message, destination, kind, payload, traceparent";
 /// Releases the claims of the previous relay.
-const RELEASE: &str =
-    "UPDATE dujiang_outbox SET next_attempt = now() WHERE state = 'pending' AND next_attempt > now()";
+const RELEASE: &str = "UPDATE dujiang_outbox SET next_attempt = now() WHERE state = 'pending' AND next_attempt > now()";
 /// Exponential backoff from 200 ms to about 6 s; the usual cause is a moving unit.
 const POSTPONE: &str = "
     UPDATE dujiang_outbox SET next_attempt = now() + interval '100 milliseconds' * 2 ^ least(attempts, 6)
@@ -75,8 +74,12 @@ pub(crate) struct Relay<A> {
 
 /// Builds the relay's HTTP client, which trusts only the local gateway.
 pub(crate) fn http_client(identity: &Identity, dc: &DcId) -> Result<reqwest::Client, StartError> {
-    let client = dujiang_pki::http_client(identity, AllowedPeers::roles(&[Role::Gateway]).within(dc))?;
-    Ok(client.connect_timeout(CONNECT_MAX).timeout(DELIVERY_TIMEOUT).build()?)
+    let client =
+        dujiang_pki::http_client(identity, AllowedPeers::roles(&[Role::Gateway]).within(dc))?;
+    Ok(client
+        .connect_timeout(CONNECT_MAX)
+        .timeout(DELIVERY_TIMEOUT)
+        .build()?)
 }
 
 /// Reports the end of a unit's congestion when its relay stops.
@@ -99,8 +102,11 @@ impl<A: Application> Relay<A> {
     }
 
     async fn relay(self: &Arc<Self>, session: &Session) -> Result<(), Failure> {
-        let (mut queue, mut in_flight, congestion) =
-            (DeliveryQueue::default(), JoinSet::new(), Congestion(&self.unit));
+        let (mut queue, mut in_flight, congestion) = (
+            DeliveryQueue::default(),
+            JoinSet::new(),
+            Congestion(&self.unit),
+        );
         let (mut claimed_at, mut next_claim) = (Instant::now(), Instant::now());
         let mut poll = PollInterval::new(POLL_MIN, POLL_MAX);
         while !session.is_closed() {
@@ -117,13 +123,17 @@ impl<A: Application> Relay<A> {
                 for claimed in claimed {
                     let slot = A::batch_slot(&claimed.message);
                     // Without a slot, the hash at least spreads the messages over the lanes.
-                    let key = slot.unwrap_or_else(|| slot_of(claimed.message.to.as_bytes())).get();
+                    let key = slot
+                        .unwrap_or_else(|| slot_of(claimed.message.to.as_bytes()))
+                        .get();
                     queue.push(Lane::new(key, &starts, slot.is_some()), claimed);
                 }
             }
             while let Some((lane, batch)) = queue.take() {
-                let (relay, ids) =
-                    (Arc::clone(self), batch.iter().map(|it| it.message.id).collect::<Vec<_>>());
+                let (relay, ids) = (
+                    Arc::clone(self),
+                    batch.iter().map(|it| it.message.id).collect::<Vec<_>>(),
+                );
                 in_flight.spawn(async move { (lane, ids, relay.deliver(lane, batch).await) });
             }
             *lock(&congestion.0.congested) = queue.congested();
@@ -144,8 +154,14 @@ impl<A: Application> Relay<A> {
     }
 
     fn count(&self, outcome: &'static str, messages: usize) {
-        let labels = DeliveryLabels { unit: self.unit.name().to_string(), outcome };
-        self.metrics.deliveries.get_or_create(&labels).inc_by(messages as u64);
+        let labels = DeliveryLabels {
+            unit: self.unit.name().to_string(),
+            outcome,
+        };
+        self.metrics
+            .deliveries
+            .get_or_create(&labels)
+            .inc_by(messages as u64);
     }
 
     /// One attempt: sends, and settles the outcomes that are known. Returns the messages that must be delivered alone.
@@ -156,19 +172,39 @@ impl<A: Application> Relay<A> {
             .collect();
         let parent = spans.first().map(|(span, _)| span.context);
         let attempt = if lane.is_batched {
-            let body = format!("[{}]", batch.iter().map(|it| it.body.as_str()).collect::<Vec<_>>().join(","));
-            post::<Vec<Option<MessageOutcome>>>(&self.http, &self.units, &batch[0].message, body, parent)
-                .await
+            let body = format!(
+                "[{}]",
+                batch
+                    .iter()
+                    .map(|it| it.body.as_str())
+                    .collect::<Vec<_>>()
+                    .join(",")
+            );
+            post::<Vec<Option<MessageOutcome>>>(
+                &self.http,
+                &self.units,
+                &batch[0].message,
+                body,
+                parent,
+            )
+            .await
         } else {
-            post(&self.http, &self.units, &batch[0].message, batch[0].body.clone(), parent)
-                .await
-                .map(|outcome| vec![Some(outcome)])
+            post(
+                &self.http,
+                &self.units,
+                &batch[0].message,
+                batch[0].body.clone(),
+                parent,
+            )
+            .await
+            .map(|outcome| vec![Some(outcome)])
         };
         let singles = match attempt {
             Ok(outcomes) if outcomes.len() == batch.len() => self.settle(batch, outcomes).await,
             failed => {
                 tracing::debug!(to = batch[0].message.to, error = ?failed.err(), "delivery failed; retrying");
-                self.postpone(batch.iter().map(|it| it.message.id).collect()).await;
+                self.postpone(batch.iter().map(|it| it.message.id).collect())
+                    .await;
                 Vec::new()
             }
         };
@@ -179,7 +215,11 @@ impl<A: Application> Relay<A> {
     }
 
     /// Settles the applied messages together, and each other outcome alone, so that one failure affects no other message.
-    async fn settle(&self, batch: Vec<Claimed>, outcomes: Vec<Option<MessageOutcome>>) -> Vec<Claimed> {
+    async fn settle(
+        &self,
+        batch: Vec<Claimed>,
+        outcomes: Vec<Option<MessageOutcome>>,
+    ) -> Vec<Claimed> {
         let (mut applied, mut others, mut singles) = (Vec::new(), Vec::new(), Vec::new());
         for (claimed, outcome) in batch.into_iter().zip(outcomes) {
             match outcome {
@@ -190,13 +230,21 @@ impl<A: Application> Relay<A> {
         }
         if applied.len() > 1
             && self
-                .write(&Settle { app: &*self.app, messages: &applied, outcome: &MessageOutcome::Applied })
+                .write(&Settle {
+                    app: &*self.app,
+                    messages: &applied,
+                    outcome: &MessageOutcome::Applied,
+                })
                 .await
                 .is_ok()
         {
             self.count("applied", applied.len());
         } else {
-            others.extend(applied.into_iter().map(|message| (message, MessageOutcome::Applied)));
+            others.extend(
+                applied
+                    .into_iter()
+                    .map(|message| (message, MessageOutcome::Applied)),
+            );
         }
         for (message, outcome) in others {
             match self
@@ -208,7 +256,11 @@ impl<A: Application> Relay<A> {
                 .await
             {
                 Ok(()) => self.count(
-                    if matches!(outcome, MessageOutcome::Rejected { .. }) { "rejected" } else { "applied" },
+                    if matches!(outcome, MessageOutcome::Rejected { .. }) {
+                        "rejected"
+                    } else {
+                        "applied"
+                    },
                     1,
                 ),
                 Err(error) => {
@@ -241,11 +293,14 @@ impl Claim {
             kind: row.try_get(2)?,
             payload: row.try_get(3)?,
         };
-        let body = serde_json::to_string(&message).map_err(|error| Failure::internal(error.to_string()))?;
+        let body = serde_json::to_string(&message)
+            .map_err(|error| Failure::internal(error.to_string()))?;
         Ok(Claimed {
             message,
             body,
-            trace: row.try_get::<_, Option<&str>>(4)?.and_then(|trace| trace.parse().ok()),
+            trace: row
+                .try_get::<_, Option<&str>>(4)?
+                .and_then(|trace| trace.parse().ok()),
         })
     }
 }
@@ -280,8 +335,8 @@ struct Settle<'a, A> {
 impl<A: Application> TransactionBody for Settle<'_, A> {
     type Output = ();
     async fn run(&self, tx: &Transaction) -> Result<(), Failure> {
-        let outcome =
-            serde_json::to_value(self.outcome).map_err(|error| Failure::internal(error.to_string()))?;
+        let outcome = serde_json::to_value(self.outcome)
+            .map_err(|error| Failure::internal(error.to_string()))?;
         let ids: Vec<Uuid> = self.messages.iter().map(|message| message.id).collect();
         let pending = tx
             .query(SETTLE, &[&ids, &outcome])
@@ -289,8 +344,11 @@ impl<A: Application> TransactionBody for Settle<'_, A> {
             .iter()
             .map(|row| row.try_get(0))
             .collect::<Result<HashSet<Uuid>, _>>()?;
-        let messages: Vec<&Message> =
-            self.messages.iter().filter(|message| pending.contains(&message.id)).collect();
+        let messages: Vec<&Message> = self
+            .messages
+            .iter()
+            .filter(|message| pending.contains(&message.id))
+            .collect();
         match messages[..] {
             [] => Ok(()),
             [message] => self.app.settle(tx, message, self.outcome).await,
@@ -314,12 +372,18 @@ mod tests {
         let url = format!("https://{}", listener.local_addr().unwrap());
         let acceptor = Acceptor::new(&authority.identity(subject), AllowedPeers::any()).unwrap();
         let server = tokio::spawn(async move {
-            let Ok((mut stream, _)) = acceptor.accept(listener.accept().await.unwrap().0).await else {
+            let Ok((mut stream, _)) = acceptor.accept(listener.accept().await.unwrap().0).await
+            else {
                 return false;
             };
-            let received = stream.read(&mut [0; 1024]).await.is_ok_and(|bytes| bytes > 0);
+            let received = stream
+                .read(&mut [0; 1024])
+                .await
+                .is_ok_and(|bytes| bytes > 0);
             // A client that rejected the certificate has disconnected.
-            let _ = stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await;
+            let _ = stream
+                .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")
+                .await;
             let _ = stream.flush().await;
             received
         });
@@ -334,10 +398,29 @@ mod tests {
         let identity = authority.identity("dc/a/application/shop");
         let client = http_client(&identity, &DcId::new("a").unwrap()).unwrap();
         assert!(delivers_to(&authority, "dc/a/gateway", &client).await);
-        for other in ["dc/b/gateway", "dc/a/application/shop", "dc/a/agent", "control"] {
-            assert!(!delivers_to(&authority, other, &client).await, "{other} was sent a message");
+        for other in [
+            "dc/b/gateway",
+            "dc/a/application/shop",
+            "dc/a/agent",
+            "control",
+        ] {
+            assert!(
+                !delivers_to(&authority, other, &client).await,
+                "{other} was sent a message"
+            );
         }
-        assert!(!delivers_to(&TestCa::default(), "dc/a/gateway", &client).await, "another authority");
-        assert!(client.post("http://127.0.0.1:9").send().await.unwrap_err().is_builder(), "in plain text");
+        assert!(
+            !delivers_to(&TestCa::default(), "dc/a/gateway", &client).await,
+            "another authority"
+        );
+        assert!(
+            client
+                .post("http://127.0.0.1:9")
+                .send()
+                .await
+                .unwrap_err()
+                .is_builder(),
+            "in plain text"
+        );
     }
 }

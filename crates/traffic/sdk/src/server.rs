@@ -69,13 +69,22 @@ impl<A: Application> Server<A> {
     /// Reads secret and units file and binds the address.
     pub async fn bind(app: A, options: &Options) -> Result<Self, StartError> {
         let identity = Identity::from_file(&options.identity)?;
-        let dc = identity.name().dc().ok_or_else(|| StartError::NoDataCenter(identity.name().clone()))?;
+        let dc = identity
+            .name()
+            .dc()
+            .ok_or_else(|| StartError::NoDataCenter(identity.name().clone()))?;
         let units = open_units(A::NAME, &options.units, &options.secret, &identity)?;
-        let listen_error = |source| StartError::Listen { address: options.listen, source };
-        let listener = TcpListener::bind(options.listen).await.map_err(listen_error)?;
+        let listen_error = |source| StartError::Listen {
+            address: options.listen,
+            source,
+        };
+        let listener = TcpListener::bind(options.listen)
+            .await
+            .map_err(listen_error)?;
         let address = listener.local_addr().map_err(listen_error)?;
         // The local gateway, the agent (readiness probes) and the telemetry collector (metrics only).
-        let callers = AllowedPeers::roles(&[Role::Gateway, Role::Agent, Role::Telemetry]).within(dc);
+        let callers =
+            AllowedPeers::roles(&[Role::Gateway, Role::Agent, Role::Telemetry]).within(dc);
         let listener = TlsListener::mutual(listener, Acceptor::new(&identity, callers)?).with_uds();
         let http = http_client(&identity, dc)?;
         let state = LayerState {
@@ -84,7 +93,13 @@ impl<A: Application> Server<A> {
             metrics: Arc::new(Metrics::new(|metrics| app.register(metrics))),
             key_lookup_sql: A::KEY_LOOKUP_SQL,
         };
-        Ok(Self { app: Arc::new(app), listener, address, state, http })
+        Ok(Self {
+            app: Arc::new(app),
+            listener,
+            address,
+            state,
+            http,
+        })
     }
 
     /// The bound address.
@@ -96,15 +111,28 @@ impl<A: Application> Server<A> {
     pub async fn run(self, shutdown: impl Future<Output = ()>) {
         let stopping = Arc::new(AtomicBool::new(false));
         let is_stable = watch::Sender::new(std::env::var_os(ENV_SUPERVISED).is_none());
-        let requests = router(&self.app, &self.state, &self.http, &stopping, is_stable.clone());
+        let requests = router(
+            &self.app,
+            &self.state,
+            &self.http,
+            &stopping,
+            is_stable.clone(),
+        );
         let metrics = metrics_router(&self.state.metrics).fallback(|| async {
-            Rejection::new(Code::Forbidden, "the telemetry collector may only access /metrics")
+            Rejection::new(
+                Code::Forbidden,
+                "the telemetry collector may only access /metrics",
+            )
         });
         let select_router = move |extensions: &mut Extensions| {
             let role = extensions.get::<Peer>().map(|peer| peer.name.role());
             // Saves copying them into every request.
             extensions.clear();
-            if role == Some(Role::Telemetry) { metrics.clone() } else { requests.clone() }
+            if role == Some(Role::Telemetry) {
+                metrics.clone()
+            } else {
+                requests.clone()
+            }
         };
         let shutdown = async {
             shutdown.await;
@@ -112,8 +140,15 @@ impl<A: Application> Server<A> {
         };
         // Dropping this future aborts the background tasks.
         let mut background = JoinSet::new();
-        background.spawn(supervise(self.app, self.state, self.http, is_stable.subscribe()));
-        HttpServer::per_connection(select_router, LIMITS).serve(self.listener, shutdown).await;
+        background.spawn(supervise(
+            self.app,
+            self.state,
+            self.http,
+            is_stable.subscribe(),
+        ));
+        HttpServer::per_connection(select_router, LIMITS)
+            .serve(self.listener, shutdown)
+            .await;
     }
 }
 
@@ -143,7 +178,9 @@ fn router<A: Application>(
     is_stable: watch::Sender<bool>,
 ) -> Router {
     let messages = Router::new().route(MESSAGES, post(inbox::receive::<A>));
-    let messages = messages.route(ALIASES, get(crate::aliases::resolve::<A>)).with_state(Arc::clone(app));
+    let messages = messages
+        .route(ALIASES, get(crate::aliases::resolve::<A>))
+        .with_state(Arc::clone(app));
     let document = Arc::new(app.openapi());
     let stopping = Arc::clone(stopping);
     let caller = A::REQUIRES_TOKEN.then_some(A::caller as CallerName);
@@ -153,8 +190,12 @@ fn router<A: Application>(
         permits: Semaphore::new(REQUESTS_MAX),
         internal_permits: Semaphore::new(REQUESTS_MAX),
     });
-    let not_allowed =
-        || async { Rejection::new(Code::MethodNotAllowed, "see /openapi.json for the supported methods") };
+    let not_allowed = || async {
+        Rejection::new(
+            Code::MethodNotAllowed,
+            "see /openapi.json for the supported methods",
+        )
+    };
     // Has its own limit, because these handlers may wait for unit routes of this same instance.
     let instance_layer = Arc::new(InstanceLayer {
         units: state.units.clone(),
@@ -162,8 +203,9 @@ fn router<A: Application>(
         permits: Semaphore::new(INSTANCE_REQUESTS_MAX),
         caller: A::caller,
     });
-    let instance_routes =
-        app.instance_routes().layer(from_fn_with_state(instance_layer, instance_middleware));
+    let instance_routes = app
+        .instance_routes()
+        .layer(from_fn_with_state(instance_layer, instance_middleware));
     // A single layer, because each layer clones its inner service per request.
     let unit_routes = app
         .unit_routes()
@@ -171,19 +213,31 @@ fn router<A: Application>(
         .method_not_allowed_fallback(not_allowed)
         .layer(from_fn_with_state(layer, unit_middleware));
     Router::new()
-        .route("/healthz", get(|| async { Json(serde_json::json!({"healthy": true})) }))
+        .route(
+            "/healthz",
+            get(|| async { Json(serde_json::json!({"healthy": true})) }),
+        )
         .route(
             "/readyz",
             get(move |headers: HeaderMap| async move { ready(&stopping, &is_stable, &headers) }),
         )
         .merge(metrics_router(&state.metrics))
         .merge(instance_routes)
-        .route("/openapi.json", get(move || async move { Json((*document).clone()) }))
+        .route(
+            "/openapi.json",
+            get(move || async move { Json((*document).clone()) }),
+        )
         .method_not_allowed_fallback(not_allowed)
         .fallback(|| async {
-            Rejection::new(Code::RouteUnknown, "see /openapi.json for the available routes")
+            Rejection::new(
+                Code::RouteUnknown,
+                "see /openapi.json for the available routes",
+            )
         })
-        .layer(from_fn_with_state(Arc::clone(&state.metrics), metrics_middleware))
+        .layer(from_fn_with_state(
+            Arc::clone(&state.metrics),
+            metrics_middleware,
+        ))
         .merge(unit_routes)
         // Builds the handlers once instead of per request.
         .with_state(())
@@ -195,10 +249,15 @@ fn metrics_router(metrics: &Arc<Metrics>) -> Router {
 }
 
 fn ready(stopping: &AtomicBool, is_stable: &watch::Sender<bool>, headers: &HeaderMap) -> Response {
-    is_stable.send_if_modified(|it| headers.contains_key(HEADER_STABLE) && !std::mem::replace(it, true));
+    is_stable
+        .send_if_modified(|it| headers.contains_key(HEADER_STABLE) && !std::mem::replace(it, true));
     // Startup has completed if this handler runs.
     let ready = !stopping.load(Ordering::Acquire);
-    let status = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let status = if ready {
+        StatusCode::OK
+    } else {
+        StatusCode::SERVICE_UNAVAILABLE
+    };
     (status, Json(serde_json::json!({"ready": ready}))).into_response()
 }
 
@@ -206,7 +265,11 @@ fn scrape(metrics: &Metrics) -> Response {
     ([(CONTENT_TYPE, MEDIA_TYPE)], metrics.text()).into_response()
 }
 
-async fn metrics_middleware(State(metrics): State<Arc<Metrics>>, request: Request, next: Next) -> Response {
+async fn metrics_middleware(
+    State(metrics): State<Arc<Metrics>>,
+    request: Request,
+    next: Next,
+) -> Response {
     instrumented(&metrics, request, async |request| next.run(request).await).await
 }
 
@@ -216,24 +279,43 @@ async fn instance_middleware(
     next: Next,
 ) -> Result<Response, Rejection> {
     let claims = authenticate(&layer.units, request.headers(), layer.caller)?;
-    let context = InstanceContext { claims, units: layer.units.clone(), gateway: layer.gateway.clone() };
+    let context = InstanceContext {
+        claims,
+        units: layer.units.clone(),
+        gateway: layer.gateway.clone(),
+    };
     request.extensions_mut().insert(context);
-    Ok(bounded(&layer.permits, request, async |request| next.run(request).await).await)
+    Ok(bounded(&layer.permits, request, async |request| {
+        next.run(request).await
+    })
+    .await)
 }
 
 /// The concurrency limit excludes health checks, so that they succeed under overload.
-async fn unit_middleware(State(layer): State<Arc<UnitLayer>>, request: Request, next: Next) -> Response {
+async fn unit_middleware(
+    State(layer): State<Arc<UnitLayer>>,
+    request: Request,
+    next: Next,
+) -> Response {
     let is_internal = request
         .extensions()
         .get::<MatchedPath>()
         .is_some_and(|path| matches!(path.as_str(), MESSAGES | ALIASES));
     let caller = layer.caller.filter(|_| !is_internal);
-    let permits = if is_internal { &layer.internal_permits } else { &layer.permits };
-    let serve = async |request| match enter(&layer.state, (caller, is_internal), request, next).await {
-        Ok(response) => response,
-        Err(rejection) => rejection.into_response(),
+    let permits = if is_internal {
+        &layer.internal_permits
+    } else {
+        &layer.permits
     };
-    instrumented(&layer.state.metrics, request, async |request| bounded(permits, request, serve).await).await
+    let serve =
+        async |request| match enter(&layer.state, (caller, is_internal), request, next).await {
+            Ok(response) => response,
+            Err(rejection) => rejection.into_response(),
+        };
+    instrumented(&layer.state.metrics, request, async |request| {
+        bounded(permits, request, serve).await
+    })
+    .await
 }
 
 /// Records metrics and converts a panic into a 500 response.
@@ -243,7 +325,11 @@ async fn instrumented(
     serve: impl AsyncFnOnce(Request) -> Response,
 ) -> Response {
     let start = Instant::now();
-    let route = request.extensions().get::<MatchedPath>().map_or("none", MatchedPath::as_str).to_owned();
+    let route = request
+        .extensions()
+        .get::<MatchedPath>()
+        .map_or("none", MatchedPath::as_str)
+        .to_owned();
     let method = method_label(request.method());
     let result = AssertUnwindSafe(serve(request)).catch_unwind().await;
     let response = result.unwrap_or_else(|_| {
@@ -251,7 +337,11 @@ async fn instrumented(
         Rejection::new(Code::Internal, "the outcome is not known").into_response()
     });
     metrics.seconds.observe(start.elapsed().as_secs_f64());
-    let labels = RequestLabels { method, route, status: response.status().as_u16() };
+    let labels = RequestLabels {
+        method,
+        route,
+        status: response.status().as_u16(),
+    };
     metrics.requests.get_or_create(&labels).inc();
     response
 }
@@ -276,12 +366,19 @@ async fn bounded(
     serve: impl AsyncFnOnce(Request) -> Response,
 ) -> Response {
     let Ok(_permit) = permits.try_acquire() else {
-        let failure = Failure::not_executed(Code::Overloaded, "the instance is at its concurrency limit");
+        let failure =
+            Failure::not_executed(Code::Overloaded, "the instance is at its concurrency limit");
         return Rejection::from(failure).into_response();
     };
     let write = request.method() != Method::GET;
-    tokio::time::timeout(REQUEST_TIME_MAX, serve(request)).await.unwrap_or_else(|_| {
-        let code = if write { Code::OutcomeUnknown } else { Code::Overloaded };
-        Rejection::new(code, "the request took too long").into_response()
-    })
+    tokio::time::timeout(REQUEST_TIME_MAX, serve(request))
+        .await
+        .unwrap_or_else(|_| {
+            let code = if write {
+                Code::OutcomeUnknown
+            } else {
+                Code::Overloaded
+            };
+            Rejection::new(code, "the request took too long").into_response()
+        })
 }

@@ -24,7 +24,10 @@ pub struct BoundStatement<'a> {
 impl<'a> BoundStatement<'a> {
     /// A statement with its parameters.
     pub fn new(sql: &'static str, params: &[&'a (dyn ToSql + Sync)]) -> Self {
-        Self { sql, params: params.to_vec() }
+        Self {
+            sql,
+            params: params.to_vec(),
+        }
     }
 }
 
@@ -49,7 +52,12 @@ impl Session {
         let (client, connection) = dujiang_pki::postgres::connect(config, tls).await?;
         let warnings = Arc::new(AtomicU64::new(0));
         let driver = tokio::spawn(drive(connection, Arc::clone(&warnings)));
-        Ok(Self { client, warnings, statements: Mutex::default(), driver })
+        Ok(Self {
+            client,
+            warnings,
+            statements: Mutex::default(),
+            driver,
+        })
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -94,7 +102,10 @@ impl Session {
     }
 
     /// Prepares the statements, using the cache.
-    pub(crate) async fn prepare_all(&self, calls: &[BoundStatement<'_>]) -> Result<Vec<Statement>, Error> {
+    pub(crate) async fn prepare_all(
+        &self,
+        calls: &[BoundStatement<'_>],
+    ) -> Result<Vec<Statement>, Error> {
         let mut statements = Vec::with_capacity(calls.len());
         for call in calls {
             statements.push(self.prepare(call.sql).await?);
@@ -108,7 +119,13 @@ impl Session {
         statements: &[Statement],
         calls: &[BoundStatement<'_>],
     ) -> Vec<Result<Vec<Row>, Error>> {
-        join_all(statements.iter().zip(calls).map(|(s, call)| self.client.query(s, &call.params))).await
+        join_all(
+            statements
+                .iter()
+                .zip(calls)
+                .map(|(s, call)| self.client.query(s, &call.params)),
+        )
+        .await
     }
 }
 

@@ -68,7 +68,10 @@ pub(crate) fn open_units(
     secret: &Path,
     identity: &Identity,
 ) -> Result<Units, StartError> {
-    let unreadable = |source| StartError::Secret { path: secret.to_owned(), source };
+    let unreadable = |source| StartError::Secret {
+        path: secret.to_owned(),
+        source,
+    };
     let secret = Keyring::read(secret).map_err(unreadable)?;
     // A user's read-only certificate names no data center.
     let listed = || Some(read_json::<UnitsFile>(units).ok()??.dc);
@@ -76,5 +79,11 @@ pub(crate) fn open_units(
     let dc = &dc.ok_or_else(|| StartError::NoDataCenter(identity.name().clone()))?;
     // PostgreSQL requires the certificate's name to match the role.
     let role = identity.name().subject().unwrap_or(application);
-    Ok(Units::open(units, secret, Tls::new(identity, dc)?, role, application)?)
+    Ok(Units::open(
+        units,
+        secret,
+        Tls::new(identity, dc)?,
+        role,
+        application,
+    )?)
 }

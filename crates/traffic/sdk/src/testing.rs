@@ -1,7 +1,11 @@
 //! Test fixtures for applications: a fenced PostgreSQL with an optional synchronous standby, certificates and
 //! tokens. All functions panic on failure.
 
-#![allow(clippy::unwrap_used, clippy::missing_panics_doc, reason = "part of tests")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::missing_panics_doc,
+    reason = "part of tests"
+)]
 
 mod issuer;
 
@@ -36,7 +40,10 @@ pub const DATABASE: &str = "app";
 pub const DEADLINE: Duration = Duration::from_secs(240);
 
 /// Polls until the condition returns a value.
-pub async fn wait_for<T, F: Future<Output = Option<T>>>(what: &str, mut condition: impl FnMut() -> F) -> T {
+pub async fn wait_for<T, F: Future<Output = Option<T>>>(
+    what: &str,
+    mut condition: impl FnMut() -> F,
+) -> T {
     let deadline = Instant::now() + DEADLINE;
     loop {
         if let Some(result) = condition().await {
@@ -56,7 +63,10 @@ pub fn authority() -> &'static TestCa {
 /// Writes an instance certificate to `dir` and returns its path.
 pub fn instance_identity(dir: &Path, application: &str) -> PathBuf {
     let path = dir.join("identity.pem");
-    authority().bundle(&format!("dc/a/application/{application}")).write(&path).unwrap();
+    authority()
+        .bundle(&format!("dc/a/application/{application}"))
+        .write(&path)
+        .unwrap();
     path
 }
 
@@ -69,14 +79,20 @@ pub fn database_tls() -> Tls {
 /// An HTTP client with the local gateway's certificate.
 pub fn gateway_client() -> reqwest::Client {
     let gateway = authority().identity("dc/a/gateway");
-    http_client(&gateway, AllowedPeers::roles(&[Role::Application])).unwrap().build().unwrap()
+    http_client(&gateway, AllowedPeers::roles(&[Role::Application]))
+        .unwrap()
+        .build()
+        .unwrap()
 }
 
 /// Connects to an instance with the local gateway's certificate.
 pub async fn gateway_stream(address: SocketAddr) -> TlsStream<TcpStream> {
     let gateway = authority().identity("dc/a/gateway");
     let connector = Connector::new(&gateway, AllowedPeers::roles(&[Role::Application])).unwrap();
-    connector.connect(address.ip(), TcpStream::connect(address).await.unwrap()).await.unwrap()
+    connector
+        .connect(address.ip(), TcpStream::connect(address).await.unwrap())
+        .await
+        .unwrap()
 }
 
 /// The fence schema that the agent installs.
@@ -144,12 +160,16 @@ impl Server {
     /// Immediate shutdown, as on lease expiry.
     fn stop(&mut self) {
         self.signal(Signal::SIGQUIT);
-        let Some(mut child) = self.child.take() else { return };
+        let Some(mut child) = self.child.take() else {
+            return;
+        };
         // The postmaster waits for backends that it forked after the signal, and they wait for a client that may run on
         // this thread.
         while child.try_wait().unwrap().is_none() {
             std::thread::sleep(Duration::from_millis(5));
-            for backend in dujiang_service::proc::descendants_of(child.id().try_into().unwrap()).unwrap() {
+            for backend in
+                dujiang_service::proc::descendants_of(child.id().try_into().unwrap()).unwrap()
+            {
                 // The backend may have exited.
                 let _ = kill(Pid::from_raw(backend), Signal::SIGQUIT);
             }
@@ -157,7 +177,10 @@ impl Server {
     }
 
     async fn connect(&self, database: &str) -> Client {
-        let config = format!("host=127.0.0.1 port={} user=postgres dbname={database}", self.port);
+        let config = format!(
+            "host=127.0.0.1 port={} user=postgres dbname={database}",
+            self.port
+        );
         wait_for("a connection to PostgreSQL", || async {
             let (client, connection) = tokio_postgres::connect(&config, NoTls).await.ok()?;
             tokio::spawn(connection);
@@ -199,7 +222,11 @@ impl Postgres {
             std::fs::write(standby.data.join("standby.signal"), "").unwrap();
             standby.start();
         }
-        let this = Self { primary, standby, _dir: dir };
+        let this = Self {
+            primary,
+            standby,
+            _dir: dir,
+        };
         if this.standby.is_some() {
             this.wait_for_standby(&admin).await;
             this.require_standby(&admin, "ANY 1 (b)").await;
@@ -219,10 +246,15 @@ impl Postgres {
         let record = "UPDATE dujiang.sync_sets SET names = $1, members = '{b}', required_acks = 1";
         admin.execute(record, &[&names]).await.unwrap();
         admin
-            .batch_execute(&format!("ALTER SYSTEM SET synchronous_standby_names = '{names}'"))
+            .batch_execute(&format!(
+                "ALTER SYSTEM SET synchronous_standby_names = '{names}'"
+            ))
             .await
             .unwrap();
-        admin.batch_execute("SELECT pg_reload_conf()").await.unwrap();
+        admin
+            .batch_execute("SELECT pg_reload_conf()")
+            .await
+            .unwrap();
         wait_for("the setting is in force", || async {
             let sql = "SELECT FROM pg_stat_replication WHERE sync_state = 'quorum'";
             (!admin.query(sql, &[]).await.ok()?.is_empty()).then_some(())
@@ -244,9 +276,11 @@ impl Postgres {
     pub async fn standby_admin(&self) -> Client {
         let admin = self.standby.as_ref().unwrap().connect(DATABASE).await;
         // A commit waits for the flush on the standby, not for the replay.
-        let replayed =
-            "SELECT WHERE NOT pg_is_in_recovery() OR pg_last_wal_replay_lsn() >= pg_last_wal_receive_lsn()";
-        wait_for("the standby's replay", || async { admin.query_opt(replayed, &[]).await.unwrap() }).await;
+        let replayed = "SELECT WHERE NOT pg_is_in_recovery() OR pg_last_wal_replay_lsn() >= pg_last_wal_receive_lsn()";
+        wait_for("the standby's replay", || async {
+            admin.query_opt(replayed, &[]).await.unwrap()
+        })
+        .await;
         admin
     }
 
@@ -277,8 +311,14 @@ impl Postgres {
         let standby = self.standby.as_ref().unwrap();
         let admin = standby.connect(DATABASE).await;
         admin.batch_execute("SELECT pg_promote()").await.unwrap();
-        admin.execute("UPDATE dujiang.fence SET epoch = $1", &[&epoch]).await.unwrap();
-        admin.batch_execute("UPDATE dujiang.sync_sets SET names = '', required_acks = 0").await.unwrap();
+        admin
+            .execute("UPDATE dujiang.fence SET epoch = $1", &[&epoch])
+            .await
+            .unwrap();
+        admin
+            .batch_execute("UPDATE dujiang.sync_sets SET names = '', required_acks = 0")
+            .await
+            .unwrap();
     }
 
     /// Stops the primary without a checkpoint.
@@ -310,17 +350,32 @@ impl Postgres {
     fn processes(&self) -> Vec<Pid> {
         let postmaster = self.primary.child.as_ref().unwrap().id().cast_signed();
         let children = dujiang_service::proc::descendants_of(postmaster).unwrap();
-        std::iter::once(postmaster).chain(children).map(Pid::from_raw).collect()
+        std::iter::once(postmaster)
+            .chain(children)
+            .map(Pid::from_raw)
+            .collect()
     }
 
     /// Allows or blocks application connections. Blocking also terminates existing sessions.
     pub async fn admit(&self, open: bool) {
         let admin = self.admin().await;
-        std::fs::write(self.primary.data.join("pg_hba.conf"), if open { OPEN } else { CLOSED }).unwrap();
-        admin.batch_execute("SELECT pg_reload_conf()").await.unwrap();
+        std::fs::write(
+            self.primary.data.join("pg_hba.conf"),
+            if open { OPEN } else { CLOSED },
+        )
+        .unwrap();
+        admin
+            .batch_execute("SELECT pg_reload_conf()")
+            .await
+            .unwrap();
         // The reload is asynchronous, so probe with the application's role.
         let mut config = Config::new();
-        config.host("127.0.0.1").port(self.primary.port).user(DATABASE).dbname(DATABASE).password("wrong");
+        config
+            .host("127.0.0.1")
+            .port(self.primary.port)
+            .user(DATABASE)
+            .dbname(DATABASE)
+            .password("wrong");
         let tls = database_tls();
         wait_for("the rules are in force", || async {
             let rejected = dujiang_pki::postgres::connect(&config, &tls).await.err()?;
@@ -331,7 +386,9 @@ impl Postgres {
         .await;
         if !open {
             admin
-                .batch_execute("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'app'")
+                .batch_execute(
+                    "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'app'",
+                )
                 .await
                 .unwrap();
         }
@@ -350,14 +407,20 @@ fn server(template: &Path, dir: &Path, name: &str) -> Server {
     run(Command::new("cp").arg("-a").arg(template).arg(&data));
     write_identity(&data);
     let port = free_port();
-    Server { data, port, child: None }
+    Server {
+        data,
+        port,
+        child: None,
+    }
 }
 
 fn bin_dir() -> &'static Path {
     static PROGRAMS: OnceLock<PathBuf> = OnceLock::new();
     PROGRAMS.get_or_init(|| {
         let versions = std::fs::read_dir("/usr/lib/postgresql").expect("PostgreSQL is installed");
-        let mut versions: Vec<PathBuf> = versions.map(|entry| entry.unwrap().path().join("bin")).collect();
+        let mut versions: Vec<PathBuf> = versions
+            .map(|entry| entry.unwrap().path().join("bin"))
+            .collect();
         versions.sort();
         versions.pop().expect("PostgreSQL is installed")
     })
@@ -373,7 +436,9 @@ fn program(name: &str) -> Command {
 }
 
 fn unprivileged() -> Option<User> {
-    Uid::effective().is_root().then(|| User::from_name("postgres").unwrap().expect("user postgres"))
+    Uid::effective()
+        .is_root()
+        .then(|| User::from_name("postgres").unwrap().expect("user postgres"))
 }
 
 fn make_world_readable(dir: &Path) {
@@ -391,29 +456,48 @@ fn write_identity(data: &Path) {
         std::fs::write(&path, text).unwrap();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).unwrap();
         if let Some(user) = unprivileged() {
-            std::os::unix::fs::chown(&path, Some(user.uid.as_raw()), Some(user.gid.as_raw())).unwrap();
+            std::os::unix::fs::chown(&path, Some(user.uid.as_raw()), Some(user.gid.as_raw()))
+                .unwrap();
         }
     }
 }
 
 fn append(path: &Path, text: &str) {
     use std::io::Write;
-    std::fs::OpenOptions::new().append(true).open(path).unwrap().write_all(text.as_bytes()).unwrap();
+    std::fs::OpenOptions::new()
+        .append(true)
+        .open(path)
+        .unwrap()
+        .write_all(text.as_bytes())
+        .unwrap();
 }
 
 fn run(command: &mut Command) {
     let output = command.output().unwrap();
-    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{command:?}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
 }
 
 /// Returns a cached data directory with role, database and fence.
 fn template(dir: &Path) -> PathBuf {
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
     let _guard = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
-    let version = bin_dir().parent().unwrap().file_name().unwrap().to_string_lossy().into_owned();
+    let version = bin_dir()
+        .parent()
+        .unwrap()
+        .file_name()
+        .unwrap()
+        .to_string_lossy()
+        .into_owned();
     // The cache key covers the configuration and schema.
     let content = sha2::Sha256::digest(format!("{CONFIGURATION}{OPEN}{FENCE}"));
-    let path = dir.join(format!("template-{version}-{:02x}{:02x}{:02x}", content[0], content[1], content[2]));
+    let path = dir.join(format!(
+        "template-{version}-{:02x}{:02x}{:02x}",
+        content[0], content[1], content[2]
+    ));
     if !path.exists() {
         make_template(&path);
     }
@@ -428,8 +512,18 @@ fn make_template(path: &Path) {
     if let Some(user) = unprivileged() {
         std::os::unix::fs::chown(&data, Some(user.uid.as_raw()), Some(user.gid.as_raw())).unwrap();
     }
-    let options =
-        ["-U", "postgres", "-A", "trust", "-k", "-N", "-E", "UTF8", "--locale=C.UTF-8", "--wal-segsize=1"];
+    let options = [
+        "-U",
+        "postgres",
+        "-A",
+        "trust",
+        "-k",
+        "-N",
+        "-E",
+        "UTF8",
+        "--locale=C.UTF-8",
+        "--wal-segsize=1",
+    ];
     run(program("initdb").arg("-D").arg(&data).args(options));
     append(&data.join("postgresql.conf"), CONFIGURATION);
     write_identity(&data);
@@ -445,7 +539,11 @@ fn make_template(path: &Path) {
 
 /// Creates role, database and fence with a temporary server.
 fn bootstrap(data: &Path) {
-    let mut server = Server { data: data.to_owned(), port: free_port(), child: None };
+    let mut server = Server {
+        data: data.to_owned(),
+        port: free_port(),
+        child: None,
+    };
     server.start();
     let port = server.port.to_string();
     let psql = |database: &str| {
@@ -466,8 +564,17 @@ fn bootstrap(data: &Path) {
         command
     };
     let deadline = Instant::now() + DEADLINE;
-    while !psql("postgres").args(["-c", "SELECT"]).output().unwrap().status.success() {
-        assert!(Instant::now() < deadline, "the template server did not start");
+    while !psql("postgres")
+        .args(["-c", "SELECT"])
+        .output()
+        .unwrap()
+        .status
+        .success()
+    {
+        assert!(
+            Instant::now() < deadline,
+            "the template server did not start"
+        );
         std::thread::sleep(Duration::from_millis(50));
     }
     run(psql("postgres").args([

@@ -28,7 +28,10 @@ impl Trace {
     /// The current task's span context, if it is sampled.
     #[must_use]
     pub fn current() -> Option<Self> {
-        CURRENT.try_with(|traces| traces.first().copied()).ok().flatten()
+        CURRENT
+            .try_with(|traces| traces.first().copied())
+            .ok()
+            .flatten()
     }
 
     /// Extracts the context of a sampled request.
@@ -45,12 +48,20 @@ impl Trace {
     pub(crate) fn begin(self) -> Span {
         // The UUID's variant bits make this half non-zero.
         let id = Uuid::new_v4().as_u64_pair().1;
-        Span { context: Self { span: id, ..self }, parent: self.span, start: Instant::now() }
+        Span {
+            context: Self { span: id, ..self },
+            parent: self.span,
+            start: Instant::now(),
+        }
     }
 
     /// Records a child span from `start` until now.
     pub(crate) fn record_child(self, name: &str, start: Instant) {
-        Span { start, ..self.begin() }.end(name);
+        Span {
+            start,
+            ..self.begin()
+        }
+        .end(name);
     }
 }
 
@@ -69,7 +80,9 @@ impl FromStr for Trace {
     type Err = NotSampled;
     fn from_str(text: &str) -> Result<Self, NotSampled> {
         let parts: Vec<&str> = text.split('-').collect();
-        let ["00", id, span, flags] = parts[..] else { return Err(NotSampled) };
+        let ["00", id, span, flags] = parts[..] else {
+            return Err(NotSampled);
+        };
         if (id.len(), span.len(), flags.len()) != (32, 16, 2) {
             return Err(NotSampled);
         }
@@ -129,9 +142,12 @@ mod tests {
         let text = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
         let trace: Trace = text.parse().unwrap();
         assert_eq!(trace.to_string(), text);
-        for other in
-            [&text.replace("-01", "-00"), &text[1..], "", &text.replace("b7ad6b7169203331", &"0".repeat(16))]
-        {
+        for other in [
+            &text.replace("-01", "-00"),
+            &text[1..],
+            "",
+            &text.replace("b7ad6b7169203331", &"0".repeat(16)),
+        ] {
             assert_eq!(other.parse::<Trace>(), Err(NotSampled), "{other}");
         }
     }
@@ -142,7 +158,10 @@ mod tests {
         let trace = Trace { id: 1, span: 2 };
         let span = trace.begin();
         assert_eq!((span.context.id, span.parent), (1, 2));
-        assert_eq!(within(vec![span.context], async { Trace::current() }).await, Some(span.context));
+        assert_eq!(
+            within(vec![span.context], async { Trace::current() }).await,
+            Some(span.context)
+        );
         assert_eq!(within(Vec::new(), async { Trace::current() }).await, None);
     }
 }

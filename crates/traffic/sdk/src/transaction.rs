@@ -62,7 +62,9 @@ pub struct Transaction {
 fn trace_tag_sql() -> String {
     let name = |trace: Trace| {
         let id = trace.id();
-        format!("set_config('application_name', '{id} ' || current_setting('application_name'), true), ")
+        format!(
+            "set_config('application_name', '{id} ' || current_setting('application_name'), true), "
+        )
     };
     Trace::current().map(name).unwrap_or_default()
 }
@@ -141,17 +143,29 @@ impl Transaction {
         };
         let session = tx.session()?;
         let statements = session.prepare_all(opening).await?;
-        let read_only = if mode == Mode::Read { " ISOLATION LEVEL REPEATABLE READ READ ONLY" } else { "" };
-        let begin =
-            format!("BEGIN{read_only}; SELECT {}dujiang.enter({epoch}, {})", trace_tag_sql(), unit.slots_sql);
-        let (entered, rows) = tokio::join!(session.batch(&begin), session.pipeline(&statements, opening));
+        let read_only = if mode == Mode::Read {
+            " ISOLATION LEVEL REPEATABLE READ READ ONLY"
+        } else {
+            ""
+        };
+        let begin = format!(
+            "BEGIN{read_only}; SELECT {}dujiang.enter({epoch}, {})",
+            trace_tag_sql(),
+            unit.slots_sql
+        );
+        let (entered, rows) = tokio::join!(
+            session.batch(&begin),
+            session.pipeline(&statements, opening)
+        );
         entered?;
         let rows = rows.into_iter().collect::<Result<_, _>>()?;
         Ok((tx, rows))
     }
 
     fn session(&self) -> Result<&PooledSession, Failure> {
-        self.session.as_ref().ok_or_else(|| Failure::internal("the transaction has ended"))
+        self.session
+            .as_ref()
+            .ok_or_else(|| Failure::internal("the transaction has ended"))
     }
 
     /// Runs one statement.
@@ -161,7 +175,10 @@ impl Transaction {
         params: &[&(dyn ToSql + Sync)],
     ) -> Result<Vec<Row>, Failure> {
         let pending = StatementGuard(&self.broken);
-        let rows = self.session()?.query(BoundStatement::new(sql, params)).await?;
+        let rows = self
+            .session()?
+            .query(BoundStatement::new(sql, params))
+            .await?;
         pending.disarm();
         Ok(rows)
     }
@@ -174,13 +191,20 @@ impl Transaction {
     ) -> Result<Option<Row>, Failure> {
         let mut rows = self.query(sql, params).await?;
         if rows.len() > 1 {
-            return Err(Failure::internal(format!("more than one row: {}", excerpt(sql))));
+            return Err(Failure::internal(format!(
+                "more than one row: {}",
+                excerpt(sql)
+            )));
         }
         Ok(rows.pop())
     }
 
     /// Runs a statement that returns exactly one row; any other count is an internal error.
-    pub async fn query_one(&self, sql: &'static str, params: &[&(dyn ToSql + Sync)]) -> Result<Row, Failure> {
+    pub async fn query_one(
+        &self,
+        sql: &'static str,
+        params: &[&(dyn ToSql + Sync)],
+    ) -> Result<Row, Failure> {
         let row = self.query_opt(sql, params).await?;
         row.ok_or_else(|| Failure::internal(format!("no row: {}", excerpt(sql))))
     }
@@ -191,7 +215,8 @@ impl Transaction {
         calls: &[BoundStatement<'_>; N],
     ) -> Result<[Vec<Row>; N], Failure> {
         let rows = self.pipeline(calls).await?;
-        rows.try_into().map_err(|_| Failure::internal("a statement returned no result"))
+        rows.try_into()
+            .map_err(|_| Failure::internal("a statement returned no result"))
     }
 
     /// Pipelines the statements and discards their rows.
@@ -230,7 +255,9 @@ impl Transaction {
     /// also pass the replication check, because an override of the sync set ends the wait without any warning.
     pub(crate) async fn commit(mut self, last: &[BoundStatement<'_>]) -> Result<(), Failure> {
         if self.broken.load(Ordering::Acquire) {
-            return Err(Failure::internal("cannot commit after an ignored statement error"));
+            return Err(Failure::internal(
+                "cannot commit after an ignored statement error",
+            ));
         }
         let session = self.session()?;
         let statements = session.prepare_all(last).await?;
@@ -254,14 +281,19 @@ impl Transaction {
         let warned = session.warnings() != warned_before;
         // After a failed statement the server rolls back, or rejects the check that precedes COMMIT.
         if let Some(error) = results.into_iter().find_map(Result::err) {
-            let aborted =
-                commit.err().is_none_or(|error| error.code() == Some(&SqlState::IN_FAILED_SQL_TRANSACTION));
+            let aborted = commit
+                .err()
+                .is_none_or(|error| error.code() == Some(&SqlState::IN_FAILED_SQL_TRANSACTION));
             let rolled_back = error.as_db_error().is_some() && aborted;
             let unknown = |error| Failure::Unknown {
                 reason: "the connection was lost during the commit",
                 source: Some(error),
             };
-            return Err(if rolled_back { Failure::before_commit(error) } else { unknown(error) });
+            return Err(if rolled_back {
+                Failure::before_commit(error)
+            } else {
+                unknown(error)
+            });
         }
         commit.map_err(Failure::at_commit)?;
         if warned {
@@ -311,10 +343,17 @@ where
 }
 
 /// Applies the timeout before the commit. On expiry nothing is committed, because COMMIT was not sent.
-pub(crate) async fn with_timeout<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    tokio::time::timeout(BODY_TIMEOUT, work).await.unwrap_or_else(|_| {
-        Err(Failure::not_executed(dujiang_api::Code::Overloaded, "timed out waiting for the database"))
-    })
+pub(crate) async fn with_timeout<T>(
+    work: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    tokio::time::timeout(BODY_TIMEOUT, work)
+        .await
+        .unwrap_or_else(|_| {
+            Err(Failure::not_executed(
+                dujiang_api::Code::Overloaded,
+                "timed out waiting for the database",
+            ))
+        })
 }
 
 /// Runs the work in a transaction of its own and commits.

@@ -38,7 +38,12 @@ pub struct Unit {
 }
 
 impl Unit {
-    fn new(entry: LocalUnit, pool: Pool, wake: Arc<Notify>, schema_error: OnceLock<String>) -> Self {
+    fn new(
+        entry: LocalUnit,
+        pool: Pool,
+        wake: Arc<Notify>,
+        schema_error: OnceLock<String>,
+    ) -> Self {
         let slots_sql = format!("'{}'", multirange(&entry.slots));
         Self {
             entry,
@@ -75,7 +80,9 @@ impl Unit {
     /// Whether so many messages wait for the owner of a slot that new ones should be refused. Only the instance that runs the
     /// unit's relay knows.
     pub fn is_congested(&self, destination: Slot) -> bool {
-        dujiang_service::lock(&self.congested).iter().any(|slots| slots.contains(&destination.get()))
+        dujiang_service::lock(&self.congested)
+            .iter()
+            .any(|slots| slots.contains(&destination.get()))
     }
 
     /// True if the unit owns the slot.
@@ -159,17 +166,25 @@ impl Units {
     pub fn refresh(&self) -> Result<(), UnitsError> {
         let inner = &*self.0;
         let mut loaded = lock(&inner.loaded);
-        let unreadable = |source| UnitsError::Read { path: inner.path.clone(), source };
+        let unreadable = |source| UnitsError::Read {
+            path: inner.path.clone(),
+            source,
+        };
         let current = FileVersion::of(&inner.path);
         if current.is_some() && current == *loaded {
             return Ok(());
         }
         let text = std::fs::read(&inner.path).map_err(unreadable)?;
-        let mut file: UnitsFile = serde_json::from_slice(&text)
-            .map_err(|source| UnitsError::Malformed { path: inner.path.clone(), source })?;
+        let mut file: UnitsFile =
+            serde_json::from_slice(&text).map_err(|source| UnitsError::Malformed {
+                path: inner.path.clone(),
+                source,
+            })?;
         file.units.retain(|entry| entry.application == inner.role);
-        file.remote_units.retain(|entry| entry.application == inner.role);
-        file.issuers.retain(|application, _| *application == inner.role);
+        file.remote_units
+            .retain(|entry| entry.application == inner.role);
+        file.issuers
+            .retain(|application, _| *application == inner.role);
         let before = self.table();
         let after = Arc::new(before.updated(file, |entry| self.unit_of(entry)));
         *inner.table.write().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&after);
@@ -181,7 +196,12 @@ impl Units {
     }
 
     fn unit_of(&self, entry: LocalUnit) -> Unit {
-        let pool = Pool::new(&entry, &self.0.secret, self.0.tls.clone(), &self.0.application_name);
+        let pool = Pool::new(
+            &entry,
+            &self.0.secret,
+            self.0.tls.clone(),
+            &self.0.application_name,
+        );
         Unit::new(entry, pool, Arc::default(), OnceLock::new())
     }
 
@@ -197,14 +217,21 @@ impl Units {
             return Some(Arc::clone(unit));
         }
         if let Err(error) = self.refresh() {
-            tracing::warn!(error = &error as &dyn std::error::Error, "cannot reload the units file");
+            tracing::warn!(
+                error = &error as &dyn std::error::Error,
+                "cannot reload the units file"
+            );
         }
         self.table().units.get(name).cloned()
     }
 
     /// The unit that owns the slot.
     pub fn owner(&self, slot: Slot) -> Option<Arc<Unit>> {
-        self.table().units.values().find(|unit| unit.owns(slot)).cloned()
+        self.table()
+            .units
+            .values()
+            .find(|unit| unit.owns(slot))
+            .cloned()
     }
 
     /// Every unit that has a replica here.
@@ -215,8 +242,18 @@ impl Units {
     /// One slot of each unit of the application, local or remote, for addressing messages.
     pub fn slots(&self) -> BTreeMap<UnitId, Slot> {
         let table = self.table();
-        let local = table.units.iter().filter_map(|(name, unit)| Some((name.clone(), unit.first_slot()?)));
-        local.chain(table.remote_units.iter().map(|(name, slot)| (name.clone(), *slot))).collect()
+        let local = table
+            .units
+            .iter()
+            .filter_map(|(name, unit)| Some((name.clone(), unit.first_slot()?)));
+        local
+            .chain(
+                table
+                    .remote_units
+                    .iter()
+                    .map(|(name, slot)| (name.clone(), *slot)),
+            )
+            .collect()
     }
 
     /// Base URL of the local gateway's mesh listener.
@@ -242,7 +279,10 @@ impl Table {
     /// Builds the table for a new file, reusing unchanged units and the pools of unchanged databases.
     fn updated(&self, file: UnitsFile, make: impl Fn(LocalUnit) -> Unit) -> Self {
         let units = file.units.into_iter().map(|entry| {
-            let existing = self.units.get(&entry.unit).filter(|unit| unit.entry.same_database(&entry));
+            let existing = self
+                .units
+                .get(&entry.unit)
+                .filter(|unit| unit.entry.same_database(&entry));
             let unit = match existing {
                 Some(unit) if unit.entry == entry => Arc::clone(unit),
                 Some(unit) => Arc::new(Unit::new(
@@ -255,17 +295,32 @@ impl Table {
             };
             (unit.entry.unit.clone(), unit)
         });
-        let remote_units = file.remote_units.into_iter().map(|entry| (entry.unit, entry.slot));
+        let remote_units = file
+            .remote_units
+            .into_iter()
+            .map(|entry| (entry.unit, entry.slot));
         let verifier = file.issuers.into_values().next().map(|entry| {
-            let unchanged = self.verifier.clone().filter(|verifier| verifier.entry == entry);
+            let unchanged = self
+                .verifier
+                .clone()
+                .filter(|verifier| verifier.entry == entry);
             unchanged.unwrap_or_else(|| Arc::new(Verifier::new(entry)))
         });
-        Self { mesh: file.mesh, verifier, units: units.collect(), remote_units: remote_units.collect() }
+        Self {
+            mesh: file.mesh,
+            verifier,
+            units: units.collect(),
+            remote_units: remote_units.collect(),
+        }
     }
 
     fn close_removed_pools(&self, after: &Self) {
         for (name, unit) in &self.units {
-            if !after.units.get(name).is_some_and(|new| new.entry.same_database(&unit.entry)) {
+            if !after
+                .units
+                .get(name)
+                .is_some_and(|new| new.entry.same_database(&unit.entry))
+            {
                 unit.pool.close();
             }
         }
@@ -306,11 +361,17 @@ mod tests {
         let secret = Keyring::read(&secret).unwrap();
         let identity = TestCa::default().identity("dc/a/application/shop");
         let tls = Tls::new(&identity, &"a".parse().unwrap()).unwrap();
-        assert!(Units::open(&path, secret.clone(), tls.clone(), "shop", "test").is_err(), "no file yet");
+        assert!(
+            Units::open(&path, secret.clone(), tls.clone(), "shop", "test").is_err(),
+            "no file yet"
+        );
 
         write(&path, &[("unit-1", 1, "0-8191")]);
         let other = Units::open(&path, secret.clone(), tls.clone(), "lists", "test").unwrap();
-        assert!(other.all().is_empty(), "other applications' units are ignored");
+        assert!(
+            other.all().is_empty(),
+            "other applications' units are ignored"
+        );
         let units = Units::open(&path, secret, tls, "shop", "test").unwrap();
         let first = units.unit(&name("unit-1")).unwrap();
         assert!(first.owns(Slot::new(0).unwrap()) && !first.owns(Slot::new(8192).unwrap()));
@@ -319,15 +380,28 @@ mod tests {
         let second = units.unit(&name("unit-2"));
         assert!(second.is_some(), "a miss triggers a reload");
         let existing = units.unit(&name("unit-1")).unwrap();
-        assert!(Arc::ptr_eq(&existing.wake, &first.wake), "the same database keeps its sessions");
-        assert_eq!(units.owner(Slot::new(101).unwrap()).unwrap().name(), &name("unit-2"));
+        assert!(
+            Arc::ptr_eq(&existing.wake, &first.wake),
+            "the same database keeps its sessions"
+        );
+        assert_eq!(
+            units.owner(Slot::new(101).unwrap()).unwrap().name(),
+            &name("unit-2")
+        );
         let slots = [("unit-1", 0), ("unit-2", 101), ("unit-8", 9)];
         let slots = slots.map(|(unit, slot)| (name(unit), Slot::new(slot).unwrap()));
-        assert_eq!(units.slots(), BTreeMap::from(slots), "messages reach every unit of the application");
+        assert_eq!(
+            units.slots(),
+            BTreeMap::from(slots),
+            "messages reach every unit of the application"
+        );
 
         write(&path, &[("unit-1", 1, "0-50"), ("unit-2", 2, "101-16383")]);
         units.refresh().unwrap();
-        assert!(!Arc::ptr_eq(&units.unit(&name("unit-1")).unwrap(), &existing));
+        assert!(!Arc::ptr_eq(
+            &units.unit(&name("unit-1")).unwrap(),
+            &existing
+        ));
         assert!(
             Arc::ptr_eq(&units.unit(&name("unit-2")).unwrap(), &second.unwrap()),
             "nothing has changed for it"
@@ -336,11 +410,17 @@ mod tests {
         write(&path, &[("unit-1", 3, "0-100")]);
         units.refresh().unwrap();
         let moved = units.unit(&name("unit-1")).unwrap();
-        assert!(!Arc::ptr_eq(&moved.wake, &first.wake), "another database has other sessions");
+        assert!(
+            !Arc::ptr_eq(&moved.wake, &first.wake),
+            "another database has other sessions"
+        );
         assert!(units.unit(&name("unit-2")).is_none());
 
         std::fs::write(&path, "{").unwrap();
         assert!(units.refresh().is_err());
-        assert!(units.unit(&name("unit-1")).is_some(), "a broken file leaves everything as it was");
+        assert!(
+            units.unit(&name("unit-1")).is_some(),
+            "a broken file leaves everything as it was"
+        );
     }
 }

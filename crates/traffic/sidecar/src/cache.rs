@@ -26,7 +26,9 @@ pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener) {
         async move {
             if let Err(error) = relay(&context, &mut client).await {
                 let _ = client
-                    .write_all(format!("-TRYAGAIN the cache is unavailable: {error}\r\n").as_bytes())
+                    .write_all(
+                        format!("-TRYAGAIN the cache is unavailable: {error}\r\n").as_bytes(),
+                    )
                     .await;
             }
         }
@@ -36,19 +38,32 @@ pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener) {
 
 async fn relay(context: &Context, client: &mut TcpStream) -> io::Result<()> {
     client.set_nodelay(true)?;
-    let address =
-        context.bindings()?.cache.ok_or_else(|| io::Error::other("the application declares none"))?;
-    let host =
-        context.identity.name().host().ok_or_else(|| io::Error::other("the certificate names no host"))?;
+    let address = context
+        .bindings()?
+        .cache
+        .ok_or_else(|| io::Error::other("the application declares none"))?;
+    let host = context
+        .identity
+        .name()
+        .host()
+        .ok_or_else(|| io::Error::other("the certificate names no host"))?;
     let generation = |routes: &Routes| {
-        cache_generation(host, routes.iter().filter(|(_, it)| it.is_local).map(|(unit, it)| (unit, it.epoch)))
+        cache_generation(
+            host,
+            routes
+                .iter()
+                .filter(|(_, it)| it.is_local)
+                .map(|(unit, it)| (unit, it.epoch)),
+        )
     };
     let (deadline, mut routes) = (Instant::now() + CONNECT_TIMEOUT, context.routes.subscribe());
     let (current, mut server) = loop {
         let current = generation(&routes.borrow());
         // Such a request could store a value that it read before the unit moved.
         if context.has_stale_requests() {
-            return Err(io::Error::other("a request of an earlier epoch is still running"));
+            return Err(io::Error::other(
+                "a request of an earlier epoch is still running",
+            ));
         }
         match timeout_at(deadline, connect(context, address, &current)).await? {
             Ok(server) => break (current, server),
@@ -75,10 +90,20 @@ async fn connect(
     stream.set_nodelay(true)?;
     let mut stream = connector.connect(address.ip(), stream).await?;
     stream
-        .write_all(format!("AUTH sidecar {}\r\n", context.key.cache_password(generation)).as_bytes())
+        .write_all(
+            format!(
+                "AUTH sidecar {}\r\n",
+                context.key.cache_password(generation)
+            )
+            .as_bytes(),
+        )
         .await?;
     stream.flush().await?;
     let mut response = [0; 5];
     stream.read_exact(&mut response).await?;
-    if &response == b"+OK\r\n" { Ok(stream) } else { Err(io::Error::other("it belongs to other epochs")) }
+    if &response == b"+OK\r\n" {
+        Ok(stream)
+    } else {
+        Err(io::Error::other("it belongs to other epochs"))
+    }
 }

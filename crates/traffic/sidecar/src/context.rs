@@ -47,11 +47,15 @@ impl Context {
             .name()
             .subject()
             .ok_or_else(|| io::Error::other("the certificate names no application"))?;
-        let Bindings { key, gateway, mesh, .. } = files::read_json(&path)?.ok_or(io::ErrorKind::NotFound)?;
-        let client =
-            http_client(&identity, AllowedPeers::roles(&[Role::Gateway])).map_err(io::Error::other)?;
-        let client =
-            client.redirect(reqwest::redirect::Policy::none()).pool_idle_timeout(POOL_IDLE_TIMEOUT).build();
+        let Bindings {
+            key, gateway, mesh, ..
+        } = files::read_json(&path)?.ok_or(io::ErrorKind::NotFound)?;
+        let client = http_client(&identity, AllowedPeers::roles(&[Role::Gateway]))
+            .map_err(io::Error::other)?;
+        let client = client
+            .redirect(reqwest::redirect::Policy::none())
+            .pool_idle_timeout(POOL_IDLE_TIMEOUT)
+            .build();
         Ok(Self {
             name: name.to_owned(),
             key: ApplicationKey(key),
@@ -74,17 +78,34 @@ impl Context {
     pub(crate) async fn follow_routes(self: Arc<Self>) {
         let (mut version, mut is_failing) = (Revision(0), false);
         loop {
-            let request = self.client.get(format!("https://{}/v1/units?version={}", self.gateway, version.0));
-            let response =
-                async { request.timeout(POLL_TIMEOUT).send().await?.error_for_status()?.json().await };
+            let request = self.client.get(format!(
+                "https://{}/v1/units?version={}",
+                self.gateway, version.0
+            ));
+            let response = async {
+                request
+                    .timeout(POLL_TIMEOUT)
+                    .send()
+                    .await?
+                    .error_for_status()?
+                    .json()
+                    .await
+            };
             match response.await {
-                Ok(UnitAssignments { version: new, units }) => {
+                Ok(UnitAssignments {
+                    version: new,
+                    units,
+                }) => {
                     (version, is_failing) = (new, false);
-                    self.routes.send_if_modified(|old| std::mem::replace(old, units.clone()) != units);
+                    self.routes
+                        .send_if_modified(|old| std::mem::replace(old, units.clone()) != units);
                 }
                 Err(error) => {
                     if !std::mem::replace(&mut is_failing, true) {
-                        tracing::warn!(error = chain(&error), "cannot read the units from the gateway");
+                        tracing::warn!(
+                            error = chain(&error),
+                            "cannot read the units from the gateway"
+                        );
                     }
                     sleep(4 * RETRY_DELAY).await;
                 }
@@ -94,8 +115,13 @@ impl Context {
 
     /// Counts a request until the guard is dropped.
     pub(crate) fn track(self: &Arc<Self>, unit: UnitId, epoch: Epoch) -> RequestGuard {
-        *lock(&self.in_flight).entry((unit.clone(), epoch)).or_default() += 1;
-        RequestGuard { context: self.clone(), key: (unit, epoch) }
+        *lock(&self.in_flight)
+            .entry((unit.clone(), epoch))
+            .or_default() += 1;
+        RequestGuard {
+            context: self.clone(),
+            key: (unit, epoch),
+        }
     }
 
     /// Whether the program is still working on a request of an epoch that has ended.

@@ -19,10 +19,14 @@ use crate::context::Context;
 /// Serves `/TOKEN/SERVICE/PATH`. The token keeps out the host's other users.
 pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener) {
     let handler = async |State(context): State<Arc<Context>>, request| {
-        forward(&context, request).await.unwrap_or_else(|problem| problem_response(&problem))
+        forward(&context, request)
+            .await
+            .unwrap_or_else(|problem| problem_response(&problem))
     };
     let router = Router::new().fallback(handler).with_state(context);
-    Server::new(router, Limits::DEFAULT).serve(listener, std::future::pending()).await;
+    Server::new(router, Limits::DEFAULT)
+        .serve(listener, std::future::pending())
+        .await;
 }
 
 /// Splits a request target into token, service and the rest, which is empty or starts with `/` or `?`.
@@ -40,23 +44,45 @@ pub(crate) fn request(
     target: &str,
 ) -> Result<RequestBuilder, Problem> {
     let path = target.split('?').next().unwrap_or_default();
-    let url =
-        Url::parse(&format!("https://{}/{}", context.mesh, target.strip_prefix('/').unwrap_or(target))).ok();
+    let url = Url::parse(&format!(
+        "https://{}/{}",
+        context.mesh,
+        target.strip_prefix('/').unwrap_or(target)
+    ))
+    .ok();
     let url = url.filter(|url| path.is_empty() || url.path() == path);
     let url = url.ok_or_else(|| {
-        Problem::new(Code::RequestInvalid, "the path must be normalized and percent-encoded")
+        Problem::new(
+            Code::RequestInvalid,
+            "the path must be normalized and percent-encoded",
+        )
     })?;
-    Ok(context.client.request(method, url).header(HEADER_SERVICE, service))
+    Ok(context
+        .client
+        .request(method, url)
+        .header(HEADER_SERVICE, service))
 }
 
 async fn forward(context: &Context, incoming: Request) -> Result<Response, Problem> {
     let (mut parts, body) = incoming.into_parts();
-    let target = parts.uri.path_and_query().and_then(|target| split(target.as_str()));
+    let target = parts
+        .uri
+        .path_and_query()
+        .and_then(|target| split(target.as_str()));
     let (_, service, path) = target
         .filter(|(token, ..)| context.key.is_token(token))
-        .ok_or_else(|| Problem::new(Code::Forbidden, "use the URL in the variable SERVICE_NAME_URL"))?;
-    for name in [header::HOST.as_str(), header::CONNECTION.as_str(), header::EXPECT.as_str(), HEADER_SERVICE]
-    {
+        .ok_or_else(|| {
+            Problem::new(
+                Code::Forbidden,
+                "use the URL in the variable SERVICE_NAME_URL",
+            )
+        })?;
+    for name in [
+        header::HOST.as_str(),
+        header::CONNECTION.as_str(),
+        header::EXPECT.as_str(),
+        HEADER_SERVICE,
+    ] {
         parts.headers.remove(name);
     }
     let mut outgoing = request(context, parts.method, service, path)?.headers(parts.headers);
@@ -64,8 +90,15 @@ async fn forward(context: &Context, incoming: Request) -> Result<Response, Probl
         outgoing = outgoing.body(reqwest::Body::wrap_stream(body.into_data_stream()));
     }
     let response = outgoing.send().await.map_err(|error| {
-        let code = if error.is_connect() { Code::UnitUnavailable } else { Code::OutcomeUnknown };
-        Problem::new(code, format!("the gateway did not respond: {}", chain(&error)))
+        let code = if error.is_connect() {
+            Code::UnitUnavailable
+        } else {
+            Code::OutcomeUnknown
+        };
+        Problem::new(
+            code,
+            format!("the gateway did not respond: {}", chain(&error)),
+        )
     })?;
     Ok(http::Response::from(response).map(Body::new))
 }

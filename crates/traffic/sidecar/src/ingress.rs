@@ -79,15 +79,29 @@ pub(crate) async fn bind(context: &Context, address: SocketAddr) -> io::Result<T
 }
 
 /// Serves until `shutdown`, then drains the requests in flight.
-pub(crate) async fn serve(listener: TlsListener, upstream: Upstream, shutdown: impl Future<Output = ()>) {
-    let admin = Router::new().route("/readyz", get(ready)).route("/metrics", get(scrape));
+pub(crate) async fn serve(
+    listener: TlsListener,
+    upstream: Upstream,
+    shutdown: impl Future<Output = ()>,
+) {
+    let admin = Router::new()
+        .route("/readyz", get(ready))
+        .route("/metrics", get(scrape));
     let [admin, all] =
         [admin.clone(), admin.fallback(forward)].map(|router| router.with_state(upstream.clone()));
     let select = move |extensions: &mut Extensions| {
-        let is_gateway = extensions.remove::<Peer>().is_none_or(|peer| peer.name.role() == Role::Gateway);
-        if is_gateway { all.clone() } else { admin.clone() }
+        let is_gateway = extensions
+            .remove::<Peer>()
+            .is_none_or(|peer| peer.name.role() == Role::Gateway);
+        if is_gateway {
+            all.clone()
+        } else {
+            admin.clone()
+        }
     };
-    Server::per_connection(select, LIMITS).serve(listener, shutdown).await;
+    Server::per_connection(select, LIMITS)
+        .serve(listener, shutdown)
+        .await;
 }
 
 impl Upstream {
@@ -103,8 +117,11 @@ impl Upstream {
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(POOL_IDLE_TIMEOUT)
             .build(connector);
-        let (probe, metrics_path, metrics) =
-            (template.probe.clone(), template.metrics.clone(), Metrics::new(is_in_pod));
+        let (probe, metrics_path, metrics) = (
+            template.probe.clone(),
+            template.metrics.clone(),
+            Metrics::new(is_in_pod),
+        );
         Self(Arc::new(Inner {
             context,
             client,
@@ -122,17 +139,36 @@ impl Upstream {
 
     /// The program's own metrics in the Prometheus text format, except those that could pass for the platform's.
     async fn program_metrics(&self) -> Option<String> {
-        let response = self.0.client.get(self.uri(self.0.metrics_path.as_deref()?)?).await.ok()?;
-        let body = Some(response).filter(|it| it.status().is_success())?.into_body();
-        let body = axum::body::to_bytes(Body::new(body), METRICS_BYTES_MAX).await.ok()?;
+        let response = self
+            .0
+            .client
+            .get(self.uri(self.0.metrics_path.as_deref()?)?)
+            .await
+            .ok()?;
+        let body = Some(response)
+            .filter(|it| it.status().is_success())?
+            .into_body();
+        let body = axum::body::to_bytes(Body::new(body), METRICS_BYTES_MAX)
+            .await
+            .ok()?;
         let is_own = |line: &&str| {
-            line.starts_with(char::is_alphabetic) && !RESERVED_METRICS.iter().any(|it| line.starts_with(it))
+            line.starts_with(char::is_alphabetic)
+                && !RESERVED_METRICS.iter().any(|it| line.starts_with(it))
         };
-        Some(str::from_utf8(&body).ok()?.lines().filter(is_own).flat_map(|line| [line, "\n"]).collect())
+        Some(
+            str::from_utf8(&body)
+                .ok()?
+                .lines()
+                .filter(is_own)
+                .flat_map(|line| [line, "\n"])
+                .collect(),
+        )
     }
 
     fn uri(&self, path: &str) -> Option<Uri> {
-        format!("http://127.0.0.1:{}{path}", self.0.port).parse().ok()
+        format!("http://127.0.0.1:{}{path}", self.0.port)
+            .parse()
+            .ok()
     }
 
     async fn connect(&self) -> io::Result<TcpStream> {
@@ -143,9 +179,12 @@ impl Upstream {
     pub(crate) async fn is_ready(&self) -> bool {
         let probe = async {
             match self.0.probe.as_deref().and_then(|path| self.uri(path)) {
-                Some(uri) => {
-                    self.0.client.get(uri).await.is_ok_and(|response| response.status().is_success())
-                }
+                Some(uri) => self
+                    .0
+                    .client
+                    .get(uri)
+                    .await
+                    .is_ok_and(|response| response.status().is_success()),
                 None => self.connect().await.is_ok(),
             }
         };
@@ -154,21 +193,28 @@ impl Upstream {
 
     /// Sends a request to the program. One for a unit waits until the sidecar knows its epoch.
     pub(crate) async fn send(&self, mut request: Request) -> Result<Response, Problem> {
-        let uri = request.uri().path_and_query().and_then(|path| self.uri(path.as_str()));
-        *request.uri_mut() =
-            uri.ok_or_else(|| Problem::new(Code::RequestInvalid, "the request target must be a path"))?;
+        let uri = request
+            .uri()
+            .path_and_query()
+            .and_then(|path| self.uri(path.as_str()));
+        *request.uri_mut() = uri.ok_or_else(|| {
+            Problem::new(Code::RequestInvalid, "the request target must be a path")
+        })?;
         let result = match unit_of(request.headers()) {
             None => self.0.client.request(request).await,
             Some((unit, epoch)) => {
                 let mut routes = self.0.context.routes.subscribe();
-                let is_known =
-                    routes.wait_for(|routes| routes.get(&unit).is_some_and(|route| route.epoch >= epoch));
+                let is_known = routes
+                    .wait_for(|routes| routes.get(&unit).is_some_and(|route| route.epoch >= epoch));
                 timeout(ROUTES_TIMEOUT, is_known)
                     .await
                     .map(drop)
                     .map_err(|_| not_executed("the sidecar does not know the epoch"))?;
                 // The program goes on working when the gateway hangs up, so a task of its own waits for it.
-                let (guard, response) = (self.0.context.track(unit, epoch), self.0.client.request(request));
+                let (guard, response) = (
+                    self.0.context.track(unit, epoch),
+                    self.0.client.request(request),
+                );
                 let (mut sender, receiver) = oneshot::channel();
                 tokio::spawn(async move {
                     let abandoned = async {
@@ -180,19 +226,31 @@ impl Upstream {
                         () = abandoned => {}
                     }
                 });
-                receiver.await.map_err(|_| Problem::new(Code::OutcomeUnknown, "the sidecar is stopping"))?
+                receiver
+                    .await
+                    .map_err(|_| Problem::new(Code::OutcomeUnknown, "the sidecar is stopping"))?
             }
         };
-        result.map(|response| response.map(Body::new)).map_err(|error| {
-            tracing::warn!(error = chain(&error), "the application did not respond");
-            let code = if error.is_connect() { Code::UnitUnavailable } else { Code::OutcomeUnknown };
-            Problem::new(code, "the application did not respond")
-        })
+        result
+            .map(|response| response.map(Body::new))
+            .map_err(|error| {
+                tracing::warn!(error = chain(&error), "the application did not respond");
+                let code = if error.is_connect() {
+                    Code::UnitUnavailable
+                } else {
+                    Code::OutcomeUnknown
+                };
+                Problem::new(code, "the application did not respond")
+            })
     }
 
     async fn forward(&self, mut request: Request) -> Result<Response, Problem> {
         // The address of a Pod is soon reused.
-        if request.headers().get(HEADER_SERVICE).is_none_or(|service| *service != self.0.context.name) {
+        if request
+            .headers()
+            .get(HEADER_SERVICE)
+            .is_none_or(|service| *service != self.0.context.name)
+        {
             return Err(not_executed("this instance belongs to another application"));
         }
         let protocol = request.headers().get(header::UPGRADE).cloned();
@@ -203,17 +261,24 @@ impl Upstream {
                 .await
                 .map_err(|_| not_executed("the application does not accept connections"))?;
             tokio::spawn(splice(upgrade, async { Some(stream) }));
-            let headers = [(header::CONNECTION, "upgrade"), (header::UPGRADE, UPGRADE_TUNNEL)];
+            let headers = [
+                (header::CONNECTION, "upgrade"),
+                (header::UPGRADE, UPGRADE_TUNNEL),
+            ];
             return Ok((StatusCode::SWITCHING_PROTOCOLS, headers).into_response());
         }
         let mut response = self.send(request).await?;
         *response.version_mut() = Version::HTTP_11;
         if response.status() >= StatusCode::BAD_REQUEST {
-            response.headers_mut().insert(HEADER_PROGRAM_ERROR, HeaderValue::from_static("1"));
+            response
+                .headers_mut()
+                .insert(HEADER_PROGRAM_ERROR, HeaderValue::from_static("1"));
         }
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let upgraded = upgrade::on(&mut response);
-            tokio::spawn(splice(upgrade, async { upgraded.await.ok().map(TokioIo::new) }));
+            tokio::spawn(splice(upgrade, async {
+                upgraded.await.ok().map(TokioIo::new)
+            }));
         } else {
             // The program's connection handling must not close the gateway's connection.
             response.headers_mut().remove(header::CONNECTION);
@@ -228,7 +293,10 @@ fn not_executed(detail: &str) -> Problem {
 
 fn unit_of(headers: &HeaderMap) -> Option<(UnitId, Epoch)> {
     let text = |name| headers.get(name)?.to_str().ok();
-    Some((text(HEADER_UNIT)?.parse().ok()?, Epoch(text(HEADER_EPOCH)?.parse().ok()?)))
+    Some((
+        text(HEADER_UNIT)?.parse().ok()?,
+        Epoch(text(HEADER_EPOCH)?.parse().ok()?),
+    ))
 }
 
 /// Copies bytes between the gateway and the program once both have switched protocols.
@@ -236,21 +304,32 @@ async fn splice(
     gateway: Option<OnUpgrade>,
     program: impl Future<Output = Option<impl Stream>>,
 ) -> Option<(u64, u64)> {
-    copy_bidirectional(&mut TokioIo::new(gateway?.await.ok()?), &mut program.await?).await.ok()
+    copy_bidirectional(&mut TokioIo::new(gateway?.await.ok()?), &mut program.await?)
+        .await
+        .ok()
 }
 
 async fn ready(State(upstream): State<Upstream>, headers: HeaderMap) -> StatusCode {
-    upstream.0.is_stable.fetch_or(headers.contains_key(HEADER_STABLE), Ordering::Relaxed);
-    if upstream.is_ready().await { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
+    upstream
+        .0
+        .is_stable
+        .fetch_or(headers.contains_key(HEADER_STABLE), Ordering::Relaxed);
+    if upstream.is_ready().await {
+        StatusCode::OK
+    } else {
+        StatusCode::SERVICE_UNAVAILABLE
+    }
 }
 
 async fn scrape(State(upstream): State<Upstream>) -> Response {
     match metrics::encode_text(upstream.0.metrics.collect()) {
         Ok(text) => match timeout(PROBE_TIMEOUT, upstream.program_metrics()).await {
             // The older format accepts both parts.
-            Ok(Some(own)) => {
-                ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], own + &text).into_response()
-            }
+            Ok(Some(own)) => (
+                [(header::CONTENT_TYPE, "text/plain; version=0.0.4")],
+                own + &text,
+            )
+                .into_response(),
             _ => ([(header::CONTENT_TYPE, metrics::MEDIA_TYPE)], text).into_response(),
         },
         Err(error) => problem_response(&Problem::new(Code::Internal, error.to_string())),
@@ -258,7 +337,13 @@ async fn scrape(State(upstream): State<Upstream>) -> Response {
 }
 
 async fn forward(State(upstream): State<Upstream>, request: Request) -> Response {
-    let response = upstream.forward(request).await.unwrap_or_else(|problem| problem_response(&problem));
-    upstream.0.metrics.record_response(response.status().as_u16());
+    let response = upstream
+        .forward(request)
+        .await
+        .unwrap_or_else(|problem| problem_response(&problem));
+    upstream
+        .0
+        .metrics
+        .record_response(response.status().as_u16());
     response
 }

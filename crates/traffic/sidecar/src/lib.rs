@@ -70,14 +70,23 @@ async fn serve(
 ) -> io::Result<Option<ExitStatus>> {
     let context = Arc::new(Context::new(options.identity, options.bindings)?);
     let bind = async |port: u16| {
-        let listener =
-            TcpListener::bind((Ipv4Addr::LOCALHOST, if options.launch.is_some() { 0 } else { port })).await?;
-        listener.local_addr().map(|address| (listener, address.port()))
+        let listener = TcpListener::bind((
+            Ipv4Addr::LOCALHOST,
+            if options.launch.is_some() { 0 } else { port },
+        ))
+        .await?;
+        listener
+            .local_addr()
+            .map(|address| (listener, address.port()))
     };
     let (databases, database) = bind(Ports::POD.database).await?;
     let (caches, cache) = bind(Ports::POD.cache).await?;
     let (calls, services) = bind(Ports::POD.services).await?;
-    let port = if options.launch.is_some() { bind(0).await?.1 } else { Ports::POD.program };
+    let port = if options.launch.is_some() {
+        bind(0).await?.1
+    } else {
+        Ports::POD.program
+    };
     let mut endpoints = JoinSet::new();
     endpoints.spawn(context.clone().follow_routes());
     endpoints.spawn(database::serve(context.clone(), databases));
@@ -88,7 +97,12 @@ async fn serve(
         Some(address) => Some(ingress::bind(&context, address).await?),
         None => None,
     };
-    let ports = Ports { program: port, database, cache, services };
+    let ports = Ports {
+        program: port,
+        database,
+        cache,
+        services,
+    };
     let mut program = options
         .launch
         .as_ref()
@@ -98,10 +112,13 @@ async fn serve(
     let upstream = Upstream::new(context.clone(), port, &options.template, program.is_none());
     let (stop, mut stopping) = watch::channel(false);
     let serve = async {
-        let Some(listener) = listener else { return shutdown.await };
+        let Some(listener) = listener else {
+            return shutdown.await;
+        };
         let outbox = database::relay_outbox(&context, &upstream, stopping.clone());
-        let requests =
-            ingress::serve(listener, upstream.clone(), async { drop(stopping.wait_for(|stop| *stop).await) });
+        let requests = ingress::serve(listener, upstream.clone(), async {
+            drop(stopping.wait_for(|stop| *stop).await)
+        });
         tokio::join!(requests, outbox, async {
             shutdown.await;
             stop.send_replace(true);

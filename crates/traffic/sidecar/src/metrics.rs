@@ -14,7 +14,10 @@ pub(crate) struct Metrics {
 
 impl Metrics {
     pub(crate) fn new(is_in_pod: bool) -> Self {
-        Self { is_in_pod, ..Self::default() }
+        Self {
+            is_in_pod,
+            ..Self::default()
+        }
     }
 
     pub(crate) fn record_response(&self, status: u16) {
@@ -30,9 +33,14 @@ impl Metrics {
         for (class, counter) in (1..).zip(&self.responses) {
             responses.add(vec![("class", format!("{class}xx"))], counter.get() as f64);
         }
-        let mut cpu =
-            MetricFamily::counter("dujiang_sidecar_cpu_seconds", "CPU time of the application's processes");
-        cpu.add(Vec::new(), self.cpu_ticks() as f64 / procfs::ticks_per_second() as f64);
+        let mut cpu = MetricFamily::counter(
+            "dujiang_sidecar_cpu_seconds",
+            "CPU time of the application's processes",
+        );
+        cpu.add(
+            Vec::new(),
+            self.cpu_ticks() as f64 / procfs::ticks_per_second() as f64,
+        );
         vec![responses, cpu]
     }
 
@@ -43,6 +51,8 @@ impl Metrics {
             .flatten()
             .filter_map(|process| process.ok()?.stat().ok());
         let program = all.filter(|stat| stat.pid != own && (self.is_in_pod || stat.pgrp == own));
-        program.map(|stat| (stat.utime + stat.stime).saturating_add_signed(stat.cutime + stat.cstime)).sum()
+        program
+            .map(|stat| (stat.utime + stat.stime).saturating_add_signed(stat.cutime + stat.cstime))
+            .sum()
     }
 }

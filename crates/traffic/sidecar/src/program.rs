@@ -58,13 +58,22 @@ impl Program {
             command.envs(&template.env);
             command
         };
-        command.args(template.args.iter().map(|arg| arg.replace("$(PORT)", &ports.program.to_string())));
+        command.args(
+            template
+                .args
+                .iter()
+                .map(|arg| arg.replace("$(PORT)", &ports.program.to_string())),
+        );
         let (token, settings) = (context.key.token(), launch.settings.to_string_lossy());
         command.envs(ports.environment(&context.name, &template.services, &token, &settings));
-        let child = command.current_dir(&launch.workdir).stdin(Stdio::null()).kill_on_drop(true).spawn();
-        child
-            .map(Self)
-            .map_err(|error| io::Error::other(format!("cannot start {}: {error}", template.command)))
+        let child = command
+            .current_dir(&launch.workdir)
+            .stdin(Stdio::null())
+            .kill_on_drop(true)
+            .spawn();
+        child.map(Self).map_err(|error| {
+            io::Error::other(format!("cannot start {}: {error}", template.command))
+        })
     }
 
     pub(crate) async fn wait(&mut self) -> io::Result<ExitStatus> {
@@ -74,8 +83,11 @@ impl Program {
     }
 
     pub(crate) async fn stop(&mut self) -> io::Result<()> {
-        if let Some(pid) =
-            self.0.id().and_then(|pid| i32::try_from(pid).ok()).filter(|_| getpgrp() != getpid())
+        if let Some(pid) = self
+            .0
+            .id()
+            .and_then(|pid| i32::try_from(pid).ok())
+            .filter(|_| getpgrp() != getpid())
         {
             // It fails only if the program has already exited.
             let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
@@ -90,7 +102,9 @@ impl Program {
 
 /// Prepares the working directory, and runs the command through `unshare`, `setpriv` and `prlimit` of util-linux.
 fn isolated(
-    Launch { workdir, settings, .. }: &Launch,
+    Launch {
+        workdir, settings, ..
+    }: &Launch,
     Sandbox { uid, data }: &Sandbox,
     template: &InstanceTemplate,
 ) -> io::Result<Command> {
@@ -109,7 +123,11 @@ fn isolated(
     // The application's variables, such as LD_PRELOAD, must not reach a process that is still root.
     let mut command = sandbox::command();
     let mut limits = vec!["--core=0".to_owned()];
-    limits.extend(template.memory_mib.map(|mib| format!("--data={}", u64::from(mib) << 20)));
+    limits.extend(
+        template
+            .memory_mib
+            .map(|mib| format!("--data={}", u64::from(mib) << 20)),
+    );
     if geteuid().is_root() {
         chown(workdir, Some(*uid), Some(*uid))?;
         if sandbox::is_available() {
@@ -119,17 +137,25 @@ fn isolated(
                 "cannot create namespaces, so the application can read the platform's logs and other public files"
             );
         }
-        command.args([format!("--reuid={uid}"), format!("--regid={uid}")]).arg("--clear-groups");
+        command
+            .args([format!("--reuid={uid}"), format!("--regid={uid}")])
+            .arg("--clear-groups");
         limits.push(format!("--nproc={TASKS_MAX}"));
     } else {
         tracing::warn!("the agent is not root, so the application runs as the platform's user");
     }
-    command.args(["--no-new-privs", "--", "/usr/bin/prlimit"]).args(limits).args([
-        "--",
-        "/usr/bin/env",
-        "--",
-    ]);
-    command.args(template.env.iter().map(|(name, value)| format!("{name}={value}"))).arg(&template.command);
+    command
+        .args(["--no-new-privs", "--", "/usr/bin/prlimit"])
+        .args(limits)
+        .args(["--", "/usr/bin/env", "--"]);
+    command
+        .args(
+            template
+                .env
+                .iter()
+                .map(|(name, value)| format!("{name}={value}")),
+        )
+        .arg(&template.command);
     command
         .env("PATH", "/usr/local/bin:/usr/bin:/bin")
         .env("LANG", "C.UTF-8")

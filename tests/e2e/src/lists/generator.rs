@@ -37,9 +37,17 @@ struct Owner {
 
 impl ListGenerator {
     pub(crate) fn new(seed: u64, owners: Vec<String>) -> Self {
-        let owner = |name| Owner { name, in_use: (0..IN_USE).map(|list| (list, 0)).collect(), next: IN_USE };
+        let owner = |name| Owner {
+            name,
+            in_use: (0..IN_USE).map(|list| (list, 0)).collect(),
+            next: IN_USE,
+        };
         let owners = owners.into_iter().map(owner).collect();
-        Self { rng: StdRng::seed_from_u64(seed), owners, element: 0 }
+        Self {
+            rng: StdRng::seed_from_u64(seed),
+            owners,
+            element: 0,
+        }
     }
 
     fn percent(&mut self, percent: u32) -> bool {
@@ -59,7 +67,10 @@ impl ListGenerator {
         self.element += 1;
         let owner = &mut self.owners[owner];
         let (list, appends) = &mut owner.in_use[at];
-        let step = Step::Append { list: *list, element: self.element };
+        let step = Step::Append {
+            list: *list,
+            element: self.element,
+        };
         *appends += 1;
         if *appends == APPENDS_MAX {
             (*list, *appends) = (owner.next, 0);
@@ -85,11 +96,19 @@ impl Generator<Request> for ListGenerator {
                 if self.percent(50) {
                     return self.append(owner);
                 }
-                Step::Read { list: self.list_to_read(owner) }
+                Step::Read {
+                    list: self.list_to_read(owner),
+                }
             };
-            Request::Transact { owner: name, steps: (0..count).map(&mut step).collect() }
+            Request::Transact {
+                owner: name,
+                steps: (0..count).map(&mut step).collect(),
+            }
         };
-        ClientRequest { request, gateway_index }
+        ClientRequest {
+            request,
+            gateway_index,
+        }
     }
 
     /// Reads every list, because only observed elements can be checked.
@@ -97,9 +116,17 @@ impl Generator<Request> for ListGenerator {
         let reads = self.owners.iter().flat_map(|owner| {
             let all: Vec<u64> = (0..owner.next).collect();
             let chunks: Vec<_> = all.chunks(FINAL_READ_BATCH).map(<[u64]>::to_vec).collect();
-            chunks.into_iter().map(|lists| Request::ReadLists { owner: owner.name.clone(), lists })
+            chunks.into_iter().map(|lists| Request::ReadLists {
+                owner: owner.name.clone(),
+                lists,
+            })
         });
-        reads.map(|request| ClientRequest { request, gateway_index: 0 }).collect()
+        reads
+            .map(|request| ClientRequest {
+                request,
+                gateway_index: 0,
+            })
+            .collect()
     }
 }
 
@@ -111,7 +138,10 @@ mod tests {
     #[test]
     fn is_deterministic_with_unique_elements() {
         let owners = || vec!["a".to_owned(), "b".to_owned()];
-        let (mut generator, mut again) = (ListGenerator::new(3, owners()), ListGenerator::new(3, owners()));
+        let (mut generator, mut again) = (
+            ListGenerator::new(3, owners()),
+            ListGenerator::new(3, owners()),
+        );
         let (mut elements, mut reads, mut lists) = (BTreeSet::new(), 0, BTreeSet::new());
         for _ in 0..2_000 {
             let planned = generator.generate();

@@ -34,7 +34,10 @@ pub struct ListsReport {
 /// Checks the history of each owner separately, because owners share no lists.
 pub(crate) fn check(journal: &Journal<Request>) -> ListsReport {
     let histories = histories(journal);
-    let mut report = ListsReport { histories: histories.len(), ..ListsReport::default() };
+    let mut report = ListsReport {
+        histories: histories.len(),
+        ..ListsReport::default()
+    };
     for (owner, (unit, history)) in &histories {
         match dujiang_history::check(history) {
             Ok(checked) => {
@@ -45,11 +48,15 @@ pub(crate) fn check(journal: &Journal<Request>) -> ListsReport {
                 report.elements += checked.elements;
                 report.unread += checked.unread;
                 for finding in checked.findings {
-                    report.violations.push(format!("lists of {owner} in {unit}: {finding}"));
+                    report
+                        .violations
+                        .push(format!("lists of {owner} in {unit}: {finding}"));
                 }
             }
             Err(error) => {
-                report.violations.push(format!("lists of {owner} in {unit}: {error}"));
+                report
+                    .violations
+                    .push(format!("lists of {owner} in {unit}: {error}"));
             }
         }
     }
@@ -61,8 +68,11 @@ type Histories<'a> = BTreeMap<&'a str, (&'a UnitId, Vec<Transaction>)>;
 fn histories(journal: &Journal<Request>) -> Histories<'_> {
     let mut histories = Histories::new();
     for (key, operation) in &journal.operations {
-        let (Request::Transact { owner, .. } | Request::ReadLists { owner, .. }) = &operation.request;
-        let (_, history) = histories.entry(owner).or_insert_with(|| (&operation.unit, Vec::new()));
+        let (Request::Transact { owner, .. } | Request::ReadLists { owner, .. }) =
+            &operation.request;
+        let (_, history) = histories
+            .entry(owner)
+            .or_insert_with(|| (&operation.unit, Vec::new()));
         history.push(transaction(key, operation));
     }
     histories
@@ -77,7 +87,10 @@ fn transaction(key: &str, operation: &Operation<Request>) -> Transaction {
         _ => (Outcome::Unknown, Receipt::default()),
     };
     let mut responses = receipt.lists.into_iter();
-    let mut read = |list| Step::Read { list, seen: responses.next() };
+    let mut read = |list| Step::Read {
+        list,
+        seen: responses.next(),
+    };
     let steps = match &operation.request {
         Request::Transact { steps, .. } => {
             let step = |step: &request::Step| match *step {
@@ -88,10 +101,22 @@ fn transaction(key: &str, operation: &Operation<Request>) -> Transaction {
         }
         Request::ReadLists { lists, .. } => lists.iter().map(|list| read(*list)).collect(),
     };
-    let (sent_us, ended_us) = operation.acknowledged_us.unwrap_or((operation.first_sent_us, u64::MAX));
+    let (sent_us, ended_us) = operation
+        .acknowledged_us
+        .unwrap_or((operation.first_sent_us, u64::MAX));
     // A write may have been executed by an earlier attempt; a read result comes from the acknowledged one.
-    let started_us = if operation.request.is_measured_write() { operation.first_sent_us } else { sent_us };
-    Transaction { name: key.to_owned(), steps, outcome, started_us, ended_us }
+    let started_us = if operation.request.is_measured_write() {
+        operation.first_sent_us
+    } else {
+        sent_us
+    };
+    Transaction {
+        name: key.to_owned(),
+        steps,
+        outcome,
+        started_us,
+        ended_us,
+    }
 }
 
 #[cfg(test)]
@@ -112,7 +137,11 @@ mod tests {
         attempts: &[(u64, u64, ClientOutcome)],
     ) {
         for (attempt, (sent_us, at_us, outcome)) in (1..).zip(attempts) {
-            let (key, request, at) = (key.to_owned(), serde_json::json!(request), Timestamp::UNIX_EPOCH);
+            let (key, request, at) = (
+                key.to_owned(),
+                serde_json::json!(request),
+                Timestamp::UNIX_EPOCH,
+            );
             journal
                 .add(Line::Sent(Sent {
                     key: key.clone(),
@@ -141,11 +170,17 @@ mod tests {
     }
 
     fn append(element: u64) -> Request {
-        Request::Transact { owner: "o".into(), steps: vec![request::Step::Append { list: 1, element }] }
+        Request::Transact {
+            owner: "o".into(),
+            steps: vec![request::Step::Append { list: 1, element }],
+        }
     }
 
     fn read() -> Request {
-        Request::ReadLists { owner: "o".into(), lists: vec![1] }
+        Request::ReadLists {
+            owner: "o".into(),
+            lists: vec![1],
+        }
     }
 
     fn done(lists: &[&[u64]]) -> ClientOutcome {
@@ -153,29 +188,57 @@ mod tests {
     }
 
     fn unknown() -> ClientOutcome {
-        ClientOutcome::Unknown { reason: "reset".into() }
+        ClientOutcome::Unknown {
+            reason: "reset".into(),
+        }
     }
 
     fn rejected() -> ClientOutcome {
-        ClientOutcome::Rejected { code: "unit.moved".into(), transient: true }
+        ClientOutcome::Rejected {
+            code: "unit.moved".into(),
+            transient: true,
+        }
     }
 
     #[test]
     fn checks_history_with_retries() {
         let mut journal = Journal::default();
         // Either attempt may have executed the write, so a read between them may miss it.
-        add(&mut journal, "a", &append(1), &[(0, 10, unknown()), (50, 60, done(&[]))]);
+        add(
+            &mut journal,
+            "a",
+            &append(1),
+            &[(0, 10, unknown()), (50, 60, done(&[]))],
+        );
         add(&mut journal, "b", &read(), &[(20, 30, done(&[&[]]))]);
-        add(&mut journal, "c", &append(2), &[(0, 10, unknown()), (11, 12, rejected())]);
+        add(
+            &mut journal,
+            "c",
+            &append(2),
+            &[(0, 10, unknown()), (11, 12, rejected())],
+        );
         add(&mut journal, "d", &append(3), &[(0, 10, rejected())]);
-        add(&mut journal, "e", &read(), &[(20, 30, unknown()), (70, 80, done(&[&[1]]))]);
+        add(
+            &mut journal,
+            "e",
+            &read(),
+            &[(20, 30, unknown()), (70, 80, done(&[&[1]]))],
+        );
         let report = check(&journal);
         assert!(report.violations.is_empty(), "{report:?}");
-        assert_eq!((report.histories, report.acknowledged, report.rejected), (1, 3, 1));
+        assert_eq!(
+            (report.histories, report.acknowledged, report.rejected),
+            (1, 3, 1)
+        );
         assert_eq!((report.unknown_done, report.unknown_unseen), (0, 1));
 
         // A read takes effect within its acknowledged attempt.
-        add(&mut journal, "f", &read(), &[(0, 10, unknown()), (61, 80, done(&[&[]]))]);
+        add(
+            &mut journal,
+            "f",
+            &read(),
+            &[(0, 10, unknown()), (61, 80, done(&[&[]]))],
+        );
         assert!(!check(&journal).violations.is_empty());
         assert_eq!(check(&Journal::default()).histories, 0);
     }

@@ -43,7 +43,11 @@ impl HttpRequest for Request {
     type Receipt = Receipt;
 
     fn method(&self) -> Method {
-        if self.is_measured_write() { Method::POST } else { Method::GET }
+        if self.is_measured_write() {
+            Method::POST
+        } else {
+            Method::GET
+        }
     }
 
     fn path(&self) -> String {
@@ -52,14 +56,20 @@ impl HttpRequest for Request {
             Self::ReadLists { owner, lists } => {
                 format!(
                     "/v1/lists/{owner}?of={}",
-                    lists.iter().map(u64::to_string).collect::<Vec<_>>().join(",")
+                    lists
+                        .iter()
+                        .map(u64::to_string)
+                        .collect::<Vec<_>>()
+                        .join(",")
                 )
             }
         }
     }
 
     fn body(&self) -> Option<Value> {
-        let Self::Transact { steps, .. } = self else { return None };
+        let Self::Transact { steps, .. } = self else {
+            return None;
+        };
         Some(json!({ "steps": steps }))
     }
 
@@ -74,12 +84,15 @@ impl HttpRequest for Request {
 
     fn receipt(&self, _: u16, response: &Value) -> Option<Receipt> {
         let reads = match self {
-            Self::Transact { steps, .. } => {
-                steps.iter().filter(|step| matches!(step, Step::Read { .. })).count()
-            }
+            Self::Transact { steps, .. } => steps
+                .iter()
+                .filter(|step| matches!(step, Step::Read { .. }))
+                .count(),
             Self::ReadLists { lists, .. } => lists.len(),
         };
-        Receipt::deserialize(response).ok().filter(|receipt| receipt.lists.len() == reads)
+        Receipt::deserialize(response)
+            .ok()
+            .filter(|receipt| receipt.lists.len() == reads)
     }
 }
 
@@ -91,13 +104,24 @@ mod tests {
 
     #[test]
     fn requires_every_requested_list() {
-        let request = Request::ReadLists { owner: "o".into(), lists: vec![1, 2] };
+        let request = Request::ReadLists {
+            owner: "o".into(),
+            lists: vec![1, 2],
+        };
         assert_eq!(
             request.outcome(200, br#"{"lists":[[5],[]]}"#),
-            Outcome::Acknowledged(Receipt { lists: vec![vec![5], vec![]] })
+            Outcome::Acknowledged(Receipt {
+                lists: vec![vec![5], vec![]]
+            })
         );
         for body in ["{}", r#"{"lists":[[5]]}"#, r#"{"lists":[["5"],[]]}"#] {
-            assert!(matches!(request.outcome(200, body.as_bytes()), Outcome::Unknown { .. }), "{body}");
+            assert!(
+                matches!(
+                    request.outcome(200, body.as_bytes()),
+                    Outcome::Unknown { .. }
+                ),
+                "{body}"
+            );
         }
     }
 }

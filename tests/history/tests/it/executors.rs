@@ -63,7 +63,10 @@ impl Database {
                 Step::Read { list, seen: None }
             } else {
                 self.next += 1;
-                Step::Append { list, element: self.next }
+                Step::Append {
+                    list,
+                    element: self.next,
+                }
             });
         }
         steps
@@ -79,9 +82,17 @@ impl Database {
             6..14 => Outcome::Unknown,
             _ => Outcome::Committed,
         };
-        let mut transaction =
-            Transaction { name: format!("t{index}"), steps, outcome, started_us: began_us, ended_us };
-        let reads_only = transaction.steps.iter().all(|step| matches!(step, Step::Read { .. }));
+        let mut transaction = Transaction {
+            name: format!("t{index}"),
+            steps,
+            outcome,
+            started_us: began_us,
+            ended_us,
+        };
+        let reads_only = transaction
+            .steps
+            .iter()
+            .all(|step| matches!(step, Step::Read { .. }));
         let snapshot_us = match self.fault {
             Fault::SnapshotIsolation | Fault::LastWriterWins => began_us,
             Fault::StaleReplica if reads_only && self.rng.random_bool(0.3) => {
@@ -99,10 +110,14 @@ impl Database {
                     changed.insert(*list);
                     view.entry(*list).or_default().push(*element);
                 }
-                Step::Read { list, seen } => *seen = Some(view.get(list).cloned().unwrap_or_default()),
+                Step::Read { list, seen } => {
+                    *seen = Some(view.get(list).cloned().unwrap_or_default())
+                }
             }
         }
-        let conflicts = changed.iter().any(|list| snapshot.get(list) != now.get(list));
+        let conflicts = changed
+            .iter()
+            .any(|list| snapshot.get(list) != now.get(list));
         if self.fault == Fault::SnapshotIsolation && conflicts {
             transaction.outcome = Outcome::Failed;
         }
@@ -155,7 +170,12 @@ fn forget(transaction: &mut Transaction) {
 
 fn history(seed: u64, count: usize, fault: Fault) -> Vec<Transaction> {
     let rng = StdRng::seed_from_u64(seed);
-    let mut database = Database { rng, fault, states: vec![(0, State::new())], next: 0 };
+    let mut database = Database {
+        rng,
+        fault,
+        states: vec![(0, State::new())],
+        next: 0,
+    };
     let mut at_us = 10 * DELAY_US_MAX;
     let mut history = Vec::new();
     for index in 0..count {
@@ -169,8 +189,10 @@ fn history(seed: u64, count: usize, fault: Fault) -> Vec<Transaction> {
     // As every load does, read everything in the end.
     let at_us = at_us + 3 * DELAY_US_MAX;
     let last = database.states.last().unwrap().1.clone();
-    let steps =
-        (0..LISTS).map(|list| Step::Read { list, seen: Some(last.get(&list).cloned().unwrap_or_default()) });
+    let steps = (0..LISTS).map(|list| Step::Read {
+        list,
+        seen: Some(last.get(&list).cloned().unwrap_or_default()),
+    });
     let (steps, outcome) = (steps.collect(), Outcome::Committed);
     history.push(Transaction {
         name: "end".to_owned(),
@@ -187,7 +209,11 @@ fn checked(seed: u64, fault: Fault) -> Report {
 }
 
 fn kinds(report: &Report) -> BTreeSet<Anomaly> {
-    report.findings.iter().map(|finding| finding.anomaly).collect()
+    report
+        .findings
+        .iter()
+        .map(|finding| finding.anomaly)
+        .collect()
 }
 
 /// Seeds each fault has to be found with.
@@ -221,7 +247,10 @@ fn detects_lost_updates() {
         assert!(!kinds.is_empty(), "{seed}");
         all.extend(kinds);
     }
-    assert!(all.contains(&Anomaly::LostAppend) || all.contains(&Anomaly::IncompatibleOrder), "{all:?}");
+    assert!(
+        all.contains(&Anomaly::LostAppend) || all.contains(&Anomaly::IncompatibleOrder),
+        "{all:?}"
+    );
 }
 
 #[test]
@@ -246,8 +275,15 @@ fn detects_dirty_reads() {
 fn detects_lost_commits() {
     for seed in SEEDS {
         let kinds = kinds(&checked(seed, Fault::LostTail));
-        let lost = [Anomaly::LostAppend, Anomaly::IncompatibleOrder, Anomaly::StaleRead];
-        assert!(lost.iter().any(|kind| kinds.contains(kind)), "{seed}: {kinds:?}");
+        let lost = [
+            Anomaly::LostAppend,
+            Anomaly::IncompatibleOrder,
+            Anomaly::StaleRead,
+        ];
+        assert!(
+            lost.iter().any(|kind| kinds.contains(kind)),
+            "{seed}: {kinds:?}"
+        );
     }
 }
 

@@ -81,7 +81,10 @@ fn main() -> ExitCode {
 
 fn run(args: &Args) -> Result<bool, Box<dyn Error>> {
     let lab = Lab::set_up(args.seed)?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()?;
     let Origin { commit, machine } = origin();
     println!("commit {commit}, {machine}");
     runtime.block_on(async {
@@ -100,30 +103,52 @@ fn run(args: &Args) -> Result<bool, Box<dyn Error>> {
 /// Runs the selected cells. Returns whether all were conclusive and passed.
 async fn matrix(lab: &Lab, args: &Args) -> Result<bool, Box<dyn Error>> {
     let end = Instant::now() + Duration::from_secs(args.minutes.min(100_000) * 60);
-    let selection = Selection { faults: args.fault.clone(), phases: args.phase.clone(), resume: args.resume };
-    let mut log =
-        ResultLog::<Cell>::open(&args.artifacts.join("cells.jsonl"), &origin(), selection.keeps_results())?;
+    let selection = Selection {
+        faults: args.fault.clone(),
+        phases: args.phase.clone(),
+        resume: args.resume,
+    };
+    let mut log = ResultLog::<Cell>::open(
+        &args.artifacts.join("cells.jsonl"),
+        &origin(),
+        selection.keeps_results(),
+    )?;
     let mut table: Matrix = log.results().iter().cloned().collect();
     let cells = selection.cells(&table);
-    println!("{} cells to run, {} results of this commit are kept", cells.len(), log.results().len());
+    println!(
+        "{} cells to run, {} results of this commit are kept",
+        cells.len(),
+        log.results().len()
+    );
     let run = format!("{:.0}", Timestamp::now());
     let mut testbed: Option<(Devices, Testbed)> = None;
     for (fault, moment) in cells {
         if Instant::now() > end {
             break;
         }
-        let extras = Devices { disk: fault.needs_disk(), clock: fault.needs_clock() };
-        if testbed
-            .as_ref()
-            .is_none_or(|(installed, _)| (installed.disk, installed.clock) != (extras.disk, extras.clock))
-        {
+        let extras = Devices {
+            disk: fault.needs_disk(),
+            clock: fault.needs_clock(),
+        };
+        if testbed.as_ref().is_none_or(|(installed, _)| {
+            (installed.disk, installed.clock) != (extras.disk, extras.clock)
+        }) {
             // Two platforms cannot share the lab's addresses.
             drop(testbed.take());
             testbed = Some((extras, Testbed::set_up(lab, extras, args.seed).await?));
         }
-        let Some((_, current)) = &mut testbed else { continue };
-        let result = current.run(fault, moment).await.unwrap_or_else(CaseResult::from);
-        println!("{} {fault}, {moment}: {}", Timestamp::now(), summarize(&result));
+        let Some((_, current)) = &mut testbed else {
+            continue;
+        };
+        let result = current
+            .run(fault, moment)
+            .await
+            .unwrap_or_else(CaseResult::from);
+        println!(
+            "{} {fault}, {moment}: {}",
+            Timestamp::now(),
+            summarize(&result)
+        );
         if !result.failures.is_empty() {
             lab.heal();
             save_logs(
@@ -134,12 +159,20 @@ async fn matrix(lab: &Lab, args: &Args) -> Result<bool, Box<dyn Error>> {
             // A damaged platform would fail the following cases too.
             testbed = None;
         }
-        let cell =
-            Cell { run: run.clone(), at: format!("{:.0}", Timestamp::now()), fault, phase: moment, result };
+        let cell = Cell {
+            run: run.clone(),
+            at: format!("{:.0}", Timestamp::now()),
+            fault,
+            phase: moment,
+            result,
+        };
         log.add(cell.clone())?;
         table.add(cell);
         let matrix = table.page(log.origin());
-        fs::write(&args.out, page::replace_section(&read_page(&args.out), &matrix))?;
+        fs::write(
+            &args.out,
+            page::replace_section(&read_page(&args.out), &matrix),
+        )?;
     }
     Ok(table.passed())
 }
@@ -147,10 +180,18 @@ async fn matrix(lab: &Lab, args: &Args) -> Result<bool, Box<dyn Error>> {
 /// Runs random sequences. Returns whether these and the resumed ones all passed.
 async fn sequences(lab: &Lab, args: &Args, count: u64) -> Result<bool, Box<dyn Error>> {
     let end = Instant::now() + Duration::from_secs(args.minutes.min(100_000) * 60);
-    let mut log = SequenceLog::open(&args.artifacts.join("sequences.jsonl"), &origin(), args.resume)?;
+    let mut log = SequenceLog::open(
+        &args.artifacts.join("sequences.jsonl"),
+        &origin(),
+        args.resume,
+    )?;
     let seeds = args.seed..args.seed.saturating_add(count);
     let remaining: Vec<u64> = seeds.filter(|seed| !log.has(*seed)).collect();
-    println!("{} sequences of 30 s to run, {} have been run", remaining.len(), log.results().len());
+    println!(
+        "{} sequences of 30 s to run, {} have been run",
+        remaining.len(),
+        log.results().len()
+    );
     let mut testbed: Option<Testbed> = None;
     // Sequences run on the current platform.
     let mut age = 0;
@@ -165,7 +206,9 @@ async fn sequences(lab: &Lab, args: &Args, count: u64) -> Result<bool, Box<dyn E
             testbed = Some(Testbed::set_up(lab, Devices::default(), *seed).await?);
             age = 0;
         }
-        let Some(current) = &mut testbed else { continue };
+        let Some(current) = &mut testbed else {
+            continue;
+        };
         age += 1;
         let planned = sequence::plan(*seed);
         let (result, faults) = sequence::run(current, &planned).await;
@@ -185,7 +228,10 @@ async fn sequences(lab: &Lab, args: &Args, count: u64) -> Result<bool, Box<dyn E
             testbed = None;
         }
         log.add(*seed, faults, planned.len(), result)?;
-        fs::write(&args.out, page::replace_section(&read_page(&args.out), &log.section()))?;
+        fs::write(
+            &args.out,
+            page::replace_section(&read_page(&args.out), &log.section()),
+        )?;
     }
     println!("{}", log.summary());
     Ok(log.failed().next().is_none())
@@ -198,10 +244,16 @@ fn read_page(path: &Path) -> String {
 /// Runs the drills. Returns whether all passed within their targets.
 async fn drills(lab: &Lab, args: &Args, rounds: u32) -> Result<bool, Box<dyn Error>> {
     let testbed = Testbed::set_up(lab, Devices::default(), args.seed).await?;
-    let results = drills::run(&testbed, rounds, |message| println!("{} {message}", Timestamp::now())).await?;
+    let results = drills::run(&testbed, rounds, |message| {
+        println!("{} {message}", Timestamp::now())
+    })
+    .await?;
     let section = drills::section(&results, &origin());
     println!("{section}");
-    fs::write(&args.out, page::replace_section(&read_page(&args.out), &section))?;
+    fs::write(
+        &args.out,
+        page::replace_section(&read_page(&args.out), &section),
+    )?;
     Ok(results.iter().all(drills::DrillSeries::passed))
 }
 
@@ -225,13 +277,17 @@ async fn soak_test(lab: &Lab, args: &Args, minutes: u64) -> Result<bool, Box<dyn
     }
     lab.heal();
     let mut result = CaseResult::default();
-    testbed.await_recovery(&mut result, Some(load.run())).await?;
+    testbed
+        .await_recovery(&mut result, Some(load.run()))
+        .await?;
     testbed.await_closed(&mut result, cut_off).await?;
     let after = testbed.injector.cluster.control()?.status().await?;
     let run = load.run().to_owned();
     let (payments, lists) = load.stop().await?;
     result.transactions = lists.total.acknowledged;
-    testbed.verify(&mut result, Some((&run, started_at))).await?;
+    testbed
+        .verify(&mut result, Some((&run, started_at)))
+        .await?;
     let mut failed_over = Vec::new();
     for (unit, view) in &before.units {
         let (old, new) = (&view.unit.status, &after.units[unit].unit.status);
@@ -243,10 +299,24 @@ async fn soak_test(lab: &Lab, args: &Args, minutes: u64) -> Result<bool, Box<dyn
             failed_over.push(unit.clone());
         }
     }
-    println!("{}; {} failed requests", summarize(&result), payments.total.failed_requests);
-    let (soak, origin) = (SoakResult { minutes, failed_over, result }, origin());
+    println!(
+        "{}; {} failed requests",
+        summarize(&result),
+        payments.total.failed_requests
+    );
+    let (soak, origin) = (
+        SoakResult {
+            minutes,
+            failed_over,
+            result,
+        },
+        origin(),
+    );
     println!("{}", soak.summary(&origin));
-    fs::write(&args.out, page::replace_section(&read_page(&args.out), &soak.section(&origin)))?;
+    fs::write(
+        &args.out,
+        page::replace_section(&read_page(&args.out), &soak.section(&origin)),
+    )?;
     Ok(soak.passed())
 }
 
@@ -254,10 +324,14 @@ fn summarize(result: &CaseResult) -> String {
     if let Some(reason) = result.inconclusive() {
         return format!("inconclusive: {reason}");
     }
-    let seconds = |value: Option<f64>| value.map_or("-".to_owned(), |value| format!("{value:.1} s"));
+    let seconds =
+        |value: Option<f64>| value.map_or("-".to_owned(), |value| format!("{value:.1} s"));
     let (outage, recovery) = (seconds(result.outage_s), seconds(result.recovery_s));
-    let verdict =
-        if result.failures.is_empty() { "ok".to_owned() } else { format!("FAILED {:?}", result.failures) };
+    let verdict = if result.failures.is_empty() {
+        "ok".to_owned()
+    } else {
+        format!("FAILED {:?}", result.failures)
+    };
     format!(
         "{verdict}; longest outage {outage}, recovered after {recovery}, {} payments and {} transactions acknowledged",
         result.acknowledged, result.transactions
@@ -272,12 +346,19 @@ fn save_logs(testbed: Option<&Testbed>, dir: &Path, name: &str) {
     let script = "mkdir -p \"$1\" && cd \"$0\" && cp -a --parents log dc/*/log dc/*/units/*/log ../*.jsonl \"$1\" 2>/dev/null; \
                   true";
     let absolute = std::path::absolute(&to).unwrap_or(to);
-    let copied = Command::new("sh").args(["-c", script]).arg(data).arg(&absolute).status();
+    let copied = Command::new("sh")
+        .args(["-c", script])
+        .arg(data)
+        .arg(&absolute)
+        .status();
     println!("  logs are kept in {} ({copied:?})", absolute.display());
 }
 
 fn origin() -> Origin {
-    Origin { commit: commit(), machine: machine() }
+    Origin {
+        commit: commit(),
+        machine: machine(),
+    }
 }
 
 /// Git pathspec of the code under test. Changes to the lab do not invalidate results.
@@ -286,11 +367,17 @@ const TESTED: [&str; 3] = ["--", "crates", "apps"];
 /// The last commit that changed the code under test, plus a hash of any uncommitted changes.
 fn commit() -> String {
     let git = |args: &[&str]| {
-        let output = Command::new("git").args(args).output().ok().filter(|output| output.status.success())?;
+        let output = Command::new("git")
+            .args(args)
+            .output()
+            .ok()
+            .filter(|output| output.status.success())?;
         Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     };
     let of_tested = |args: &[&str]| git(&[args, &TESTED].concat());
-    let Some(hash) = of_tested(&["log", "-1", "--format=%h"]) else { return UNKNOWN.to_owned() };
+    let Some(hash) = of_tested(&["log", "-1", "--format=%h"]) else {
+        return UNKNOWN.to_owned();
+    };
     let changes = of_tested(&["diff", "HEAD"]).unwrap_or_default();
     if changes.is_empty() {
         return hash;
@@ -304,6 +391,13 @@ fn machine() -> String {
     let cores = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);
     let memory_gb = Meminfo::current().map_or(0, |memory| memory.mem_total >> 30);
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    let user = if nix::unistd::geteuid().is_root() { "as root" } else { "as an ordinary user" };
-    format!("{cores} cores, {memory_gb} GB, Linux {}, {user}", release.trim())
+    let user = if nix::unistd::geteuid().is_root() {
+        "as root"
+    } else {
+        "as an ordinary user"
+    };
+    format!(
+        "{cores} cores, {memory_gb} GB, Linux {}, {user}",
+        release.trim()
+    )
 }

@@ -21,8 +21,11 @@ fn lab<F: Future<Output = ()>>(name: &str, body: impl FnOnce(Lab) -> F) {
     dujiang_lab::namespaces::test(name, || {
         let _turn = exclusive_lock().unwrap();
         let lab = Lab::set_up(1).unwrap();
-        let runtime =
-            tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(2)
+            .enable_all()
+            .build()
+            .unwrap();
         runtime.block_on(body(lab));
     });
 }
@@ -30,10 +33,18 @@ fn lab<F: Future<Output = ()>>(name: &str, body: impl FnOnce(Lab) -> F) {
 #[test]
 fn fails_without_namespace_support() {
     let mut test = Command::new(env::current_exe().unwrap());
-    test.args(["router::applies_latency_and_one_way_cuts", "--exact", "--ignored", "--nocapture"]);
+    test.args([
+        "router::applies_latency_and_one_way_cuts",
+        "--exact",
+        "--ignored",
+        "--nocapture",
+    ]);
     let output = test.env("PATH", "/nonexistent").output().unwrap();
     let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && stderr.contains("cannot run unshare"), "{stderr}");
+    assert!(
+        !output.status.success() && stderr.contains("cannot run unshare"),
+        "{stderr}"
+    );
 }
 
 #[test]
@@ -45,7 +56,12 @@ fn fails_if_name_selects_no_test() {
 
 /// Starts a healthy platform with a replicated control plane.
 async fn platform(lab: &Lab) -> Cluster {
-    let started = async { Cluster::prepare_in(lab.networks())?.with_fast_failover()?.up_ha().await };
+    let started = async {
+        Cluster::prepare_in(lab.networks())?
+            .with_fast_failover()?
+            .up_ha()
+            .await
+    };
     match started.await {
         Ok(cluster) => cluster,
         Err(error) => panic!("{error}: {:?}", std::error::Error::source(&error)),

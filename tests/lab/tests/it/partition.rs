@@ -17,87 +17,110 @@ use crate::{RATE, lab, platform};
 /// Includes reads, because a fenced primary must not serve them either.
 const MIX: &str = "within=50,reads=50";
 /// Clients in the isolated data center give up early.
-const SHORT: RetryPolicy = RetryPolicy { timeout: Duration::from_secs(2), attempts: 1 };
+const SHORT: RetryPolicy = RetryPolicy {
+    timeout: Duration::from_secs(2),
+    attempts: 1,
+};
 
 /// Clients inside the partition keep calling their gateway. Their last successful response and the old
 /// primary's shutdown both precede the promotion.
 #[test]
 #[ignore = "engines: needs network namespaces"]
 fn isolated_primary_stops_before_promotion() {
-    lab("partition::isolated_primary_stops_before_promotion", |lab| async move {
-        let cluster = platform(&lab).await;
-        let (home, unit) = (DcId::new("chengdu-1").unwrap(), UnitId::new("unit-1").unwrap());
-        let network = Lab::network_of(home.as_str());
-        tunnels::open(&lab, &cluster);
-        let mut environment = cluster.environment().unwrap();
-        let load = cluster.load(RATE, Mix::PAYMENTS, 1).await.unwrap();
+    lab(
+        "partition::isolated_primary_stops_before_promotion",
+        |lab| async move {
+            let cluster = platform(&lab).await;
+            let (home, unit) = (
+                DcId::new("chengdu-1").unwrap(),
+                UnitId::new("unit-1").unwrap(),
+            );
+            let network = Lab::network_of(home.as_str());
+            tunnels::open(&lab, &cluster);
+            let mut environment = cluster.environment().unwrap();
+            let load = cluster.load(RATE, Mix::PAYMENTS, 1).await.unwrap();
 
-        // A second load runs inside the data center.
-        let journal = cluster.data().with_file_name("inside.jsonl");
-        environment.gateways.retain(|gateway| gateway.dc == home);
-        environment.units.retain(|name, _| *name == unit);
-        let options = Options { retry: SHORT, ..Options::new(environment, journal.clone(), RATE, 2) };
-        let (stop, stopped) = tokio::sync::oneshot::channel();
-        let (start, started) = tokio::sync::oneshot::channel();
-        let local = lab.inside(network, move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-            runtime.block_on(async {
-                let load = workload::start(&options, 20, MIX.parse().unwrap()).await.unwrap();
-                start.send(()).unwrap();
-                stopped.await.unwrap();
-                load.stop().await.unwrap();
+            // A second load runs inside the data center.
+            let journal = cluster.data().with_file_name("inside.jsonl");
+            environment.gateways.retain(|gateway| gateway.dc == home);
+            environment.units.retain(|name, _| *name == unit);
+            let options = Options {
+                retry: SHORT,
+                ..Options::new(environment, journal.clone(), RATE, 2)
+            };
+            let (stop, stopped) = tokio::sync::oneshot::channel();
+            let (start, started) = tokio::sync::oneshot::channel();
+            let local = lab.inside(network, move || {
+                let runtime = tokio::runtime::Builder::new_current_thread()
+                    .enable_all()
+                    .build()
+                    .unwrap();
+                runtime.block_on(async {
+                    let load = workload::start(&options, 20, MIX.parse().unwrap())
+                        .await
+                        .unwrap();
+                    start.send(()).unwrap();
+                    stopped.await.unwrap();
+                    load.stop().await.unwrap();
+                });
             });
-        });
-        started.await.unwrap();
-        let cut = Timestamp::now();
-        lab.isolate(network);
-        let client = cluster.control().unwrap();
-        let failover = client.wait_for(TIMEOUT, |status| {
-            let view = &status.units[&unit];
-            let stays = view.unit.status.home == home || Goal::Serving.unmet_by(view).is_some();
-            stays.then(|| "no failover yet".to_owned())
-        });
-        failover.await.unwrap();
-        // The isolated clients continue, and none of their requests may succeed.
-        tokio::time::sleep(Duration::from_secs(5)).await;
-        let healed = Timestamp::now();
-        lab.heal();
-        cluster.wait_healthy().await.unwrap();
-        stop.send(()).unwrap();
-        local.join().unwrap().unwrap();
-        let summary = load.stop().await.unwrap();
+            started.await.unwrap();
+            let cut = Timestamp::now();
+            lab.isolate(network);
+            let client = cluster.control().unwrap();
+            let failover = client.wait_for(TIMEOUT, |status| {
+                let view = &status.units[&unit];
+                let stays = view.unit.status.home == home || Goal::Serving.unmet_by(view).is_some();
+                stays.then(|| "no failover yet".to_owned())
+            });
+            failover.await.unwrap();
+            // The isolated clients continue, and none of their requests may succeed.
+            tokio::time::sleep(Duration::from_secs(5)).await;
+            let healed = Timestamp::now();
+            lab.heal();
+            cluster.wait_healthy().await.unwrap();
+            stop.send(()).unwrap();
+            local.join().unwrap().unwrap();
+            let summary = load.stop().await.unwrap();
 
-        let intervals = cluster.primaries().intervals();
-        let of_unit: Vec<_> = intervals.iter().filter(|interval| interval.unit == unit).collect();
-        let old = of_unit.iter().find(|interval| interval.dc == home).unwrap();
-        let new = of_unit.iter().find(|interval| interval.dc != home).unwrap();
-        let mut last_response = None;
-        let mut count = 0;
-        journal::scan(&journal, |line| {
-            if let Line::Ended(ended) = line
-                && ended.at < healed
-                && matches!(ended.outcome, Outcome::Acknowledged(_))
-            {
-                last_response = last_response.max(Some(ended.at));
-                count += 1;
-            }
-        })
-        .unwrap();
-        println!("{cut} {home} is cut off");
-        println!("{} last response to an isolated client ({count} in total)", last_response.unwrap());
-        println!("{} its primary of {unit} is last seen running", old.until);
-        println!("{} the new primary in {} is first seen", new.from, new.dc);
-        assert!(old.until < new.from, "{of_unit:?}");
-        // Covers all responses until the partition was healed.
-        assert!(last_response.unwrap() < new.from);
-        assert_eq!(cluster.primaries().take_conflicts(), [""; 0]);
-        assert!(summary.total.acknowledged > 100, "{:#?}", summary.total);
-        // Verify the ledger against the journals of both loads.
-        let merged = cluster.journal();
-        let mut text = std::fs::read(&merged).unwrap();
-        text.extend(std::fs::read(&journal).unwrap());
-        std::fs::write(&merged, text).unwrap();
-        let report = tunnels::verify(&cluster).await.unwrap();
-        assert!(report.is_clean(), "{:#?}", report.violations);
-    });
+            let intervals = cluster.primaries().intervals();
+            let of_unit: Vec<_> = intervals
+                .iter()
+                .filter(|interval| interval.unit == unit)
+                .collect();
+            let old = of_unit.iter().find(|interval| interval.dc == home).unwrap();
+            let new = of_unit.iter().find(|interval| interval.dc != home).unwrap();
+            let mut last_response = None;
+            let mut count = 0;
+            journal::scan(&journal, |line| {
+                if let Line::Ended(ended) = line
+                    && ended.at < healed
+                    && matches!(ended.outcome, Outcome::Acknowledged(_))
+                {
+                    last_response = last_response.max(Some(ended.at));
+                    count += 1;
+                }
+            })
+            .unwrap();
+            println!("{cut} {home} is cut off");
+            println!(
+                "{} last response to an isolated client ({count} in total)",
+                last_response.unwrap()
+            );
+            println!("{} its primary of {unit} is last seen running", old.until);
+            println!("{} the new primary in {} is first seen", new.from, new.dc);
+            assert!(old.until < new.from, "{of_unit:?}");
+            // Covers all responses until the partition was healed.
+            assert!(last_response.unwrap() < new.from);
+            assert_eq!(cluster.primaries().take_conflicts(), [""; 0]);
+            assert!(summary.total.acknowledged > 100, "{:#?}", summary.total);
+            // Verify the ledger against the journals of both loads.
+            let merged = cluster.journal();
+            let mut text = std::fs::read(&merged).unwrap();
+            text.extend(std::fs::read(&journal).unwrap());
+            std::fs::write(&merged, text).unwrap();
+            let report = tunnels::verify(&cluster).await.unwrap();
+            assert!(report.is_clean(), "{:#?}", report.violations);
+        },
+    );
 }

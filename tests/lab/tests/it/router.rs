@@ -17,16 +17,19 @@ const CUT: Duration = Duration::from_secs(2);
 /// Starts a TCP echo server in a data center.
 fn echo(lab: &Lab, name: &'static str, address: &'static str) {
     lab.inside(Lab::network_of(name), move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap();
         runtime.block_on(async {
             let listener = TcpListener::bind(address).await.unwrap();
             loop {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 tokio::spawn(async move {
                     let mut byte = [0];
-                    while stream.read_exact(&mut byte).await.is_ok() && stream.write_all(&byte).await.is_ok()
-                    {
-                    }
+                    while stream.read_exact(&mut byte).await.is_ok()
+                        && stream.write_all(&byte).await.is_ok()
+                    {}
                 });
             }
         });
@@ -48,28 +51,47 @@ async fn round_trip(stream: &mut TcpStream) -> Duration {
     let started_at = Instant::now();
     stream.write_all(b"x").await.unwrap();
     let mut byte = [0];
-    timeout(TIMEOUT, stream.read_exact(&mut byte)).await.unwrap().unwrap();
+    timeout(TIMEOUT, stream.read_exact(&mut byte))
+        .await
+        .unwrap()
+        .unwrap();
     started_at.elapsed()
 }
 
 #[test]
 #[ignore = "engines: needs network namespaces"]
 fn applies_latency_and_one_way_cuts() {
-    lab("router::applies_latency_and_one_way_cuts", |lab| async move {
-        echo(&lab, "chengdu-1", "10.77.11.1:900");
-        echo(&lab, "guiyang-1", "10.77.13.1:900");
-        let (mut near, mut far) = (connect("10.77.11.1:900").await, connect("10.77.13.1:900").await);
-        assert!(round_trip(&mut near).await >= Duration::from_millis(2));
-        assert!(round_trip(&mut far).await >= Duration::from_millis(12));
+    lab(
+        "router::applies_latency_and_one_way_cuts",
+        |lab| async move {
+            echo(&lab, "chengdu-1", "10.77.11.1:900");
+            echo(&lab, "guiyang-1", "10.77.13.1:900");
+            let (mut near, mut far) = (
+                connect("10.77.11.1:900").await,
+                connect("10.77.13.1:900").await,
+            );
+            assert!(round_trip(&mut near).await >= Duration::from_millis(2));
+            assert!(round_trip(&mut far).await >= Duration::from_millis(12));
 
-        // The request arrives, but the response is dropped until the link heals.
-        lab.change(Lab::network_of("chengdu-1"), dujiang_lab::topology::CLIENTS, |link| link.cut = true);
-        near.write_all(b"y").await.unwrap();
-        let mut byte = [0];
-        assert!(timeout(CUT, near.read_exact(&mut byte)).await.is_err(), "the return path is cut");
-        round_trip(&mut far).await;
-        lab.heal();
-        timeout(TIMEOUT, near.read_exact(&mut byte)).await.unwrap().unwrap();
-        assert_eq!(byte, *b"y");
-    });
+            // The request arrives, but the response is dropped until the link heals.
+            lab.change(
+                Lab::network_of("chengdu-1"),
+                dujiang_lab::topology::CLIENTS,
+                |link| link.cut = true,
+            );
+            near.write_all(b"y").await.unwrap();
+            let mut byte = [0];
+            assert!(
+                timeout(CUT, near.read_exact(&mut byte)).await.is_err(),
+                "the return path is cut"
+            );
+            round_trip(&mut far).await;
+            lab.heal();
+            timeout(TIMEOUT, near.read_exact(&mut byte))
+                .await
+                .unwrap()
+                .unwrap();
+            assert_eq!(byte, *b"y");
+        },
+    );
 }

@@ -13,8 +13,9 @@ fn assert_none(rule: &str, violations: impl IntoIterator<Item = String>) {
 
 #[test]
 fn files_are_small() {
-    let large =
-        files("", ".rs").into_iter().filter(|file| read_without_tests(file).lines().count() > MAX_LINES);
+    let large = files("", ".rs")
+        .into_iter()
+        .filter(|file| read_without_tests(file).lines().count() > MAX_LINES);
     assert_none("split these files", large);
 }
 
@@ -22,21 +23,34 @@ fn files_are_small() {
 fn files_start_with_a_module_comment() {
     assert_none(
         "add a //! comment",
-        files("", ".rs").into_iter().filter(|file| !read(file).starts_with("//!")),
+        files("", ".rs")
+            .into_iter()
+            .filter(|file| !read(file).starts_with("//!")),
     );
 }
 
 /// Help texts may use `bank` as an example of an application name; its concepts and binaries are off limits.
 #[test]
 fn platform_has_no_bank_knowledge() {
-    let terms =
-        ["dujiang-bank", "dujiang_bank", "ledger", "posting", "deposit", "payment", "trial balance", "cny"];
+    let terms = [
+        "dujiang-bank",
+        "dujiang_bank",
+        "ledger",
+        "posting",
+        "deposit",
+        "payment",
+        "trial balance",
+        "cny",
+    ];
     let mut violations = Vec::new();
     for file in [files("crates", ".rs"), files("crates", ".sql")].concat() {
         if file.contains("/src/") && !file.ends_with("tests.rs") {
             let source = read_without_tests(&file).to_lowercase();
             violations.extend(
-                terms.iter().filter(|term| source.contains(**term)).map(|term| format!("{file}: {term}")),
+                terms
+                    .iter()
+                    .filter(|term| source.contains(**term))
+                    .map(|term| format!("{file}: {term}")),
             );
         }
     }
@@ -48,8 +62,15 @@ fn platform_has_no_bank_knowledge() {
 fn crates_have_at_most_one_integration_test_binary() {
     for package in metadata(&["--no-deps"])["packages"].as_array().unwrap() {
         let targets = package["targets"].as_array().unwrap();
-        let tests = targets.iter().filter(|target| target["kind"][0] == "test").count();
-        assert!(tests <= 1, "{} has {tests}; make them modules of tests/it/main.rs", package["name"]);
+        let tests = targets
+            .iter()
+            .filter(|target| target["kind"][0] == "test")
+            .count();
+        assert!(
+            tests <= 1,
+            "{} has {tests}; make them modules of tests/it/main.rs",
+            package["name"]
+        );
     }
 }
 
@@ -58,12 +79,19 @@ fn documentation_links_and_paths_exist() {
     let mut broken = Vec::new();
     for file in files("", ".md") {
         let text = read(&file);
-        let links = text.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
-        let links =
-            links.filter(|link| !link.contains(':') && !root().join(&file).with_file_name(link).exists());
+        let links = text
+            .split("](")
+            .skip(1)
+            .filter_map(|rest| rest.split([')', '#']).next());
+        let links = links.filter(|link| {
+            !link.contains(':') && !root().join(&file).with_file_name(link).exists()
+        });
         let paths = text.split('`').filter(|span| {
-            ["crates/", "apps/", "docs/", "scripts/"].iter().any(|dir| span.starts_with(dir))
-                && !span.contains(|c: char| c.is_uppercase() || c.is_whitespace() || "*{:".contains(c))
+            ["crates/", "apps/", "docs/", "scripts/"]
+                .iter()
+                .any(|dir| span.starts_with(dir))
+                && !span
+                    .contains(|c: char| c.is_uppercase() || c.is_whitespace() || "*{:".contains(c))
                 && !root().join(span).exists()
         });
         broken.extend(links.chain(paths).map(|target| format!("{file}: {target}")));

@@ -33,7 +33,9 @@ impl Module {
         let mut tokens = stream.into_iter();
         while let Some(token) = tokens.next() {
             match &token {
-                TokenTree::Group(group) if group.stream().to_string().replace(' ', "") == "cfg(test)" => {
+                TokenTree::Group(group)
+                    if group.stream().to_string().replace(' ', "") == "cfg(test)" =>
+                {
                     tokens.find(|token| is(token, ";") || is_block(token));
                 }
                 TokenTree::Group(group) => self.scan(group.stream(), &path, re_export),
@@ -41,7 +43,13 @@ impl Module {
                     re_export |= public && name == "use";
                     public = name == "pub";
                     path.push(name.to_string());
-                    if tokens.clone().take(2).filter(|token| is(token, ":")).count() == 2 {
+                    if tokens
+                        .clone()
+                        .take(2)
+                        .filter(|token| is(token, ":"))
+                        .count()
+                        == 2
+                    {
                         tokens.nth(1);
                         continue;
                     }
@@ -58,7 +66,12 @@ impl Module {
 
     fn record(&mut self, path: &[String], re_export: bool) {
         if path.len() > 1 {
-            if re_export { &mut self.re_exports } else { &mut self.imports }.push(path.to_vec());
+            if re_export {
+                &mut self.re_exports
+            } else {
+                &mut self.imports
+            }
+            .push(path.to_vec());
         }
     }
 }
@@ -75,8 +88,13 @@ fn resolve(modules: &BTreeMap<ItemPath, Module>, from: &[String], path: &[String
                 current.push(segment.clone());
             }
             _ => {
-                let mut re_exports = modules.get(&current).into_iter().flat_map(|module| &module.re_exports);
-                return match re_exports.find(|target| target.last() == Some(segment) && *target != path) {
+                let mut re_exports = modules
+                    .get(&current)
+                    .into_iter()
+                    .flat_map(|module| &module.re_exports);
+                return match re_exports
+                    .find(|target| target.last() == Some(segment) && *target != path)
+                {
                     Some(target) => resolve(modules, &current, target),
                     None => current,
                 };
@@ -90,8 +108,13 @@ fn resolve(modules: &BTreeMap<ItemPath, Module>, from: &[String], path: &[String
 fn cyclic_imports(sources: impl IntoIterator<Item = (String, String)>) -> Vec<String> {
     let mut modules = BTreeMap::<ItemPath, Module>::new();
     for (file, source) in sources {
-        let segments = file.trim_end_matches(".rs").split('/').filter(|name| !["lib", "mod"].contains(name));
-        let module = modules.entry(segments.map(str::to_owned).collect()).or_default();
+        let segments = file
+            .trim_end_matches(".rs")
+            .split('/')
+            .filter(|name| !["lib", "mod"].contains(name));
+        let module = modules
+            .entry(segments.map(str::to_owned).collect())
+            .or_default();
         module.scan(source.parse().unwrap(), &[], false);
     }
     // An import connects two entries of the innermost directory that contains both files.
@@ -100,7 +123,8 @@ fn cyclic_imports(sources: impl IntoIterator<Item = (String, String)>) -> Vec<St
         for path in &module.imports {
             let to = resolve(&modules, from, path);
             let depth = from.iter().zip(&to).take_while(|(a, b)| a == b).count();
-            let entry = |module: &[String]| format!("{:?}{:?}", &module[..depth], module.get(depth));
+            let entry =
+                |module: &[String]| format!("{:?}{:?}", &module[..depth], module.get(depth));
             if *from != to {
                 graph.entry(entry(from)).or_default().insert(entry(&to));
                 edges.insert(
@@ -119,11 +143,17 @@ fn modules_form_no_cycles() {
     let mut cycles = Vec::new();
     for lib in files("", "lib.rs") {
         let src = lib.trim_end_matches("lib.rs");
-        let files = files(src, ".rs").into_iter().filter(|file| !file.ends_with("tests.rs"));
+        let files = files(src, ".rs")
+            .into_iter()
+            .filter(|file| !file.ends_with("tests.rs"));
         let imports = cyclic_imports(files.map(|file| (file[src.len()..].to_owned(), read(&file))));
         cycles.extend(imports.iter().map(|import| format!("{src}: {import}")));
     }
-    assert!(cycles.is_empty(), "imports on a cycle:\n{}", cycles.join("\n"));
+    assert!(
+        cycles.is_empty(),
+        "imports on a cycle:\n{}",
+        cycles.join("\n")
+    );
 }
 
 #[test]
@@ -143,7 +173,8 @@ fn detects_each_form_of_cycle() {
             ("b/mod.rs", "pub struct Parent(c::Child);"),
             ("b/c.rs", source),
         ];
-        let imports = cyclic_imports(files.map(|(file, source)| (file.to_owned(), source.to_owned())));
+        let imports =
+            cyclic_imports(files.map(|(file, source)| (file.to_owned(), source.to_owned())));
         assert_eq!(!imports.is_empty(), cyclic, "{source}: {imports:?}");
     }
 }

@@ -7,7 +7,10 @@ use crate::workspace::{dependencies, metadata, reachable};
 const LAYERS: &[(&str, &[&str])] = &[
     ("tests/", &["apps/", "crates/"]),
     ("apps/bank/tools", &["apps/bank/", "crates/"]),
-    ("apps/bank/", &["crates/traffic/sdk", "crates/common/", "crates/core/"]),
+    (
+        "apps/bank/",
+        &["crates/traffic/sdk", "crates/common/", "crates/core/"],
+    ),
     ("crates/tools/", &["crates/"]),
     ("crates/control/", &["crates/common/", "crates/core/"]),
     ("crates/host/", &["crates/common/", "crates/core/"]),
@@ -17,7 +20,12 @@ const LAYERS: &[(&str, &[&str])] = &[
 ];
 
 /// Crates without I/O, clock or runtime.
-const PURE: &[&str] = &["crates/core/", "apps/bank/domain", "apps/bank/auditor", "tests/history"];
+const PURE: &[&str] = &[
+    "crates/core/",
+    "apps/bank/domain",
+    "apps/bank/auditor",
+    "tests/history",
+];
 
 /// Runtimes, sockets, processes and randomness, which a pure crate must not depend on even transitively.
 const IMPURE: &str = "async-trait axum deadpool etcd-client futures-util hyper hyper-util mio nix rand redb reqwest \
@@ -32,11 +40,16 @@ fn violations(prefixes: &[&str], forbidden: &str) -> Vec<String> {
     let graph = dependencies();
     let mut violations = Vec::new();
     for prefix in prefixes {
-        let crates: Vec<_> = graph.keys().filter(|name| name.starts_with(prefix)).collect();
+        let crates: Vec<_> = graph
+            .keys()
+            .filter(|name| name.starts_with(prefix))
+            .collect();
         assert!(!crates.is_empty(), "no crate under {prefix}");
         for name in crates {
             let reachable = reachable(&graph, name);
-            let matches = forbidden.split_whitespace().filter(|dependency| reachable.contains(dependency));
+            let matches = forbidden
+                .split_whitespace()
+                .filter(|dependency| reachable.contains(dependency));
             violations.extend(matches.map(|dependency| format!("{name} -> {dependency}")));
         }
     }
@@ -49,7 +62,10 @@ fn dependencies_point_down_the_layers() {
         let layer = LAYERS.iter().find(|(layer, _)| name.starts_with(layer));
         let (layer, lower) = layer.unwrap_or_else(|| panic!("{name} is in no layer"));
         for dependency in dependencies.iter().filter(|name| is_member(name)) {
-            let allowed = lower.iter().chain([layer]).any(|prefix| dependency.starts_with(prefix));
+            let allowed = lower
+                .iter()
+                .chain([layer])
+                .any(|prefix| dependency.starts_with(prefix));
             assert!(allowed, "{name} must not depend on {dependency}");
         }
     }
@@ -58,29 +74,44 @@ fn dependencies_point_down_the_layers() {
 #[test]
 fn pure_crates_have_no_io_or_runtime() {
     assert_eq!(violations(PURE, IMPURE), [""; 0]);
-    assert_ne!(violations(&["crates/host/agent"], IMPURE), [""; 0], "the check detects an impure crate");
+    assert_ne!(
+        violations(&["crates/host/agent"], IMPURE),
+        [""; 0],
+        "the check detects an impure crate"
+    );
 }
 
 #[test]
 fn auditor_is_independent_of_the_bank() {
-    assert_eq!(violations(&["apps/bank/auditor"], "apps/bank/domain apps/bank/server"), [""; 0]);
+    assert_eq!(
+        violations(&["apps/bank/auditor"], "apps/bank/domain apps/bank/server"),
+        [""; 0]
+    );
 }
 
 #[test]
 fn traffic_plane_is_independent_of_the_control_plane() {
     let forbidden = "crates/common/store crates/core/unit redb etcd-client";
-    assert_eq!(violations(&["crates/traffic/", "apps/bank/server"], forbidden), [""; 0]);
+    assert_eq!(
+        violations(&["crates/traffic/", "apps/bank/server"], forbidden),
+        [""; 0]
+    );
 }
 
 #[test]
 fn hosts_do_not_access_the_store() {
-    assert_eq!(violations(&["crates/host/"], "crates/common/store"), [""; 0]);
+    assert_eq!(
+        violations(&["crates/host/"], "crates/common/store"),
+        [""; 0]
+    );
 }
 
 /// Checks direct dependencies only, because `pki` provides the TLS connector for PostgreSQL.
 #[test]
 fn control_plane_does_not_access_unit_databases() {
-    for (name, dependencies) in dependencies().iter().filter(|(name, _)| name.starts_with("crates/control/"))
+    for (name, dependencies) in dependencies()
+        .iter()
+        .filter(|(name, _)| name.starts_with("crates/control/"))
     {
         assert!(!dependencies.contains("tokio-postgres"), "{name}");
     }
@@ -90,9 +121,15 @@ fn control_plane_does_not_access_unit_databases() {
 fn only_dev_dependencies_enable_test_fixtures() {
     for package in metadata(&["--no-deps"])["packages"].as_array().unwrap() {
         let dependencies = package["dependencies"].as_array().unwrap().iter();
-        let enabled = dependencies.filter(|entry| entry["kind"] != "dev").map(|entry| &entry["features"]);
+        let enabled = dependencies
+            .filter(|entry| entry["kind"] != "dev")
+            .map(|entry| &entry["features"]);
         for features in enabled.chain([&package["features"]["default"]]) {
-            assert!(!features.to_string().contains("testing"), "{} enables {features}", package["name"]);
+            assert!(
+                !features.to_string().contains("testing"),
+                "{} enables {features}",
+                package["name"]
+            );
         }
     }
 }

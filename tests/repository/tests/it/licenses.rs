@@ -14,19 +14,29 @@ fn allowed() -> BTreeSet<String> {
     let text = read("deny.toml");
     let (_, list) = text.split_once("\nallow = [").unwrap();
     let (list, _) = list.split_once(']').unwrap();
-    list.split('"').skip(1).step_by(2).map(str::to_owned).collect()
+    list.split('"')
+        .skip(1)
+        .step_by(2)
+        .map(str::to_owned)
+        .collect()
 }
 
 /// True if an SPDX expression can be met with allowed licenses. `/` is how older crates write OR.
 fn is_allowed(expression: &str, allowed: &BTreeSet<String>) -> bool {
-    let spaced = expression.replace('(', " ( ").replace(')', " ) ").replace('/', " OR ");
+    let spaced = expression
+        .replace('(', " ( ")
+        .replace(')', " ) ")
+        .replace('/', " OR ");
     let tokens: Vec<&str> = spaced.split_whitespace().collect();
     let (met, rest) = or_expression(&tokens, allowed);
     assert!(rest.is_empty(), "invalid SPDX expression: {expression}");
     met
 }
 
-fn or_expression<'a, 'w>(tokens: &'w [&'a str], allowed: &BTreeSet<String>) -> (bool, &'w [&'a str]) {
+fn or_expression<'a, 'w>(
+    tokens: &'w [&'a str],
+    allowed: &BTreeSet<String>,
+) -> (bool, &'w [&'a str]) {
     let (mut met, mut rest) = and_expression(tokens, allowed);
     while let ["OR", more @ ..] = rest {
         let (other, after) = and_expression(more, allowed);
@@ -35,7 +45,10 @@ fn or_expression<'a, 'w>(tokens: &'w [&'a str], allowed: &BTreeSet<String>) -> (
     (met, rest)
 }
 
-fn and_expression<'a, 'w>(tokens: &'w [&'a str], allowed: &BTreeSet<String>) -> (bool, &'w [&'a str]) {
+fn and_expression<'a, 'w>(
+    tokens: &'w [&'a str],
+    allowed: &BTreeSet<String>,
+) -> (bool, &'w [&'a str]) {
     let (mut met, mut rest) = operand(tokens, allowed);
     while let ["AND", more @ ..] = rest {
         let (other, after) = operand(more, allowed);
@@ -50,9 +63,10 @@ fn operand<'a, 'w>(tokens: &'w [&'a str], allowed: &BTreeSet<String>) -> (bool, 
             let (met, rest) = or_expression(inner, allowed);
             (met, rest.strip_prefix(&[")"]).unwrap_or(rest))
         }
-        [license, "WITH", exception, rest @ ..] => {
-            (allowed.contains(&format!("{license} WITH {exception}")), rest)
-        }
+        [license, "WITH", exception, rest @ ..] => (
+            allowed.contains(&format!("{license} WITH {exception}")),
+            rest,
+        ),
         [license, rest @ ..] => (allowed.contains(*license), rest),
         [] => (false, tokens),
     }
@@ -65,14 +79,22 @@ fn crates_have_allowed_licenses_and_sources() {
     let (mut third_party, mut violations) = (0, Vec::new());
     for package in metadata["packages"].as_array().unwrap() {
         // Workspace members have no source.
-        let Some(source) = package["source"].as_str() else { continue };
+        let Some(source) = package["source"].as_str() else {
+            continue;
+        };
         third_party += 1;
         let license = package["license"].as_str().unwrap_or_default();
         if source != REGISTRY || !is_allowed(license, &allowed) {
-            violations.push(format!("{} {}: '{license}' from {source}", package["name"], package["version"]));
+            violations.push(format!(
+                "{} {}: '{license}' from {source}",
+                package["name"], package["version"]
+            ));
         }
     }
-    assert!(third_party > 100, "only {third_party} packages were checked");
+    assert!(
+        third_party > 100,
+        "only {third_party} packages were checked"
+    );
     assert!(violations.is_empty(), "{violations:#?}");
 }
 
@@ -86,23 +108,32 @@ fn npm_packages_have_allowed_licenses() {
     let allowed = allowed();
     let packages = lock["packages"].as_object().unwrap();
     // The entry with an empty path is the console itself.
-    let third_party =
-        packages.iter().filter(|(path, _)| !path.is_empty() && !ONLY_IN_TESTS.contains(&path.as_str()));
+    let third_party = packages
+        .iter()
+        .filter(|(path, _)| !path.is_empty() && !ONLY_IN_TESTS.contains(&path.as_str()));
     let mut violations = Vec::new();
     for (path, package) in third_party {
         let license = package["license"].as_str().unwrap_or_default();
         if !is_allowed(license, &allowed) || !package["integrity"].is_string() {
-            violations.push(format!("{path}: '{license}', digest {}", package["integrity"]));
+            violations.push(format!(
+                "{path}: '{license}', digest {}",
+                package["integrity"]
+            ));
         }
     }
-    assert!(packages.len() > 50, "only {} packages were checked", packages.len());
+    assert!(
+        packages.len() > 50,
+        "only {} packages were checked",
+        packages.len()
+    );
     assert!(violations.is_empty(), "{violations:#?}");
 }
 
 #[test]
 fn evaluates_spdx_expressions() {
-    let allowed: BTreeSet<String> =
-        ["MIT", "Zlib", "Apache-2.0 WITH LLVM-exception"].map(str::to_owned).into();
+    let allowed: BTreeSet<String> = ["MIT", "Zlib", "Apache-2.0 WITH LLVM-exception"]
+        .map(str::to_owned)
+        .into();
     for met in [
         "MIT",
         "GPL-3.0 OR MIT",
@@ -112,8 +143,14 @@ fn evaluates_spdx_expressions() {
     ] {
         assert!(is_allowed(met, &allowed), "{met}");
     }
-    for not in ["GPL-3.0", "MIT AND GPL-3.0", "(MIT OR Zlib) AND X", "Apache-2.0", "GPL-3.0 OR MIT AND X", ""]
-    {
+    for not in [
+        "GPL-3.0",
+        "MIT AND GPL-3.0",
+        "(MIT OR Zlib) AND X",
+        "Apache-2.0",
+        "GPL-3.0 OR MIT AND X",
+        "",
+    ] {
         assert!(!is_allowed(not, &allowed), "{not}");
     }
 }

@@ -10,7 +10,10 @@ use serde_json::Value;
 pub(crate) type Graph = BTreeMap<String, BTreeSet<String>>;
 
 pub(crate) fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap()
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../..")
+        .canonicalize()
+        .unwrap()
 }
 
 pub(crate) fn read(path: &str) -> String {
@@ -45,8 +48,16 @@ pub(crate) fn files(dir: &str, suffix: &str) -> Vec<String> {
 }
 
 fn run(program: &str, args: &[&str]) -> String {
-    let output = Command::new(program).args(args).current_dir(root()).output().unwrap();
-    assert!(output.status.success(), "{program}: {}", String::from_utf8_lossy(&output.stderr));
+    let output = Command::new(program)
+        .args(args)
+        .current_dir(root())
+        .output()
+        .unwrap();
+    assert!(
+        output.status.success(),
+        "{program}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     String::from_utf8(output.stdout).unwrap()
 }
 
@@ -58,12 +69,20 @@ pub(crate) fn metadata(args: &[&str]) -> Value {
 
 /// Returns the normal dependencies on this platform. Workspace members are named by their directory.
 pub(crate) fn dependencies() -> Graph {
-    let metadata = metadata(&["--filter-platform", run("rustc", &["--print", "host-tuple"]).trim()]);
+    let metadata = metadata(&[
+        "--filter-platform",
+        run("rustc", &["--print", "host-tuple"]).trim(),
+    ]);
     let mut names = BTreeMap::new();
     for package in metadata["packages"].as_array().unwrap() {
         let name = if package["source"].is_null() {
             let manifest = Path::new(package["manifest_path"].as_str().unwrap());
-            manifest.parent().unwrap().strip_prefix(root()).unwrap().to_str()
+            manifest
+                .parent()
+                .unwrap()
+                .strip_prefix(root())
+                .unwrap()
+                .to_str()
         } else {
             package["name"].as_str()
         };
@@ -71,9 +90,16 @@ pub(crate) fn dependencies() -> Graph {
     }
     let mut graph = Graph::new();
     for node in metadata["resolve"]["nodes"].as_array().unwrap() {
-        let edges = graph.entry(names[&node["id"].as_str()].to_owned()).or_default();
+        let edges = graph
+            .entry(names[&node["id"].as_str()].to_owned())
+            .or_default();
         for dependency in node["deps"].as_array().unwrap() {
-            if dependency["dep_kinds"].as_array().unwrap().iter().any(|kind| kind["kind"].is_null()) {
+            if dependency["dep_kinds"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .any(|kind| kind["kind"].is_null())
+            {
                 edges.insert(names[&dependency["pkg"].as_str()].to_owned());
             }
         }

@@ -47,7 +47,10 @@ pub struct Clients {
 impl Clients {
     /// Creates clients with a random think time.
     pub fn new(rng: &mut ChaCha8Rng, units: usize) -> Self {
-        let clients = (0..units * CLIENTS_PER_UNIT).map(|n| Client { unit: n % units, ..Client::default() });
+        let clients = (0..units * CLIENTS_PER_UNIT).map(|n| Client {
+            unit: n % units,
+            ..Client::default()
+        });
         Self {
             attempts: Vec::new(),
             all: clients.collect(),

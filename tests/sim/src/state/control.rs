@@ -66,8 +66,11 @@ fn record(rng: &mut ChaCha8Rng, unit: usize, options: &Options) -> Unit {
     } else {
         Durability::Synchronous
     };
-    let slots: SlotRange = format!("{unit}-{unit}").parse().unwrap_or_else(|_| unreachable!("a slot number"));
-    let is_regional = options.scenario == Scenario::Regions && durability == Durability::Synchronous;
+    let slots: SlotRange = format!("{unit}-{unit}")
+        .parse()
+        .unwrap_or_else(|_| unreachable!("a slot number"));
+    let is_regional =
+        options.scenario == Scenario::Regions && durability == Durability::Synchronous;
     let is_strict = options.scenario == Scenario::Stalls && rng.random_bool(0.5);
     let spec = UnitSpec {
         application: AppId::new("app").unwrap_or_else(|_| unreachable!("a name")),
@@ -75,9 +78,17 @@ fn record(rng: &mut ChaCha8Rng, unit: usize, options: &Options) -> Unit {
         replicas: (0..DC_COUNT).map(dc_id).collect(),
         slots: vec![slots],
         durability,
-        failure_domain: if is_regional { FailureDomain::Region } else { FailureDomain::DataCenter },
+        failure_domain: if is_regional {
+            FailureDomain::Region
+        } else {
+            FailureDomain::DataCenter
+        },
         port: None,
-        failover: if is_strict { FailoverPolicy::Strict } else { FailoverPolicy::Automatic },
+        failover: if is_strict {
+            FailoverPolicy::Strict
+        } else {
+            FailoverPolicy::Automatic
+        },
         buffers_mb: BUFFERS_MB_DEFAULT,
         version: None,
         parameters: [].into(),
@@ -85,7 +96,15 @@ fn record(rng: &mut ChaCha8Rng, unit: usize, options: &Options) -> Unit {
     };
     let placement = |dc| {
         let host = HostId::new(dc_id(dc).as_str()).unwrap_or_else(|_| unreachable!("a name"));
-        (dc_id(dc), Placement { host, port: 5_401, region: region_id(dc), evicting: false })
+        (
+            dc_id(dc),
+            Placement {
+                host,
+                port: 5_401,
+                region: region_id(dc),
+                evicting: false,
+            },
+        )
     };
     let mut status = spec.initial_status(Timestamp::UNIX_EPOCH);
     status.placement = (0..DC_COUNT).map(placement).collect();
@@ -95,9 +114,15 @@ fn record(rng: &mut ChaCha8Rng, unit: usize, options: &Options) -> Unit {
 impl Control {
     /// A store with the records of new units.
     pub fn new(rng: &mut ChaCha8Rng, unit_count: usize, options: &Options) -> Self {
-        let units: Vec<Unit> = (0..unit_count).map(|unit| record(rng, unit, options)).collect();
+        let units: Vec<Unit> = (0..unit_count)
+            .map(|unit| record(rng, unit, options))
+            .collect();
         Self {
-            store: Store { revision: Revision(unit_count as u64), units, operations: Vec::new() },
+            store: Store {
+                revision: Revision(unit_count as u64),
+                units,
+                operations: Vec::new(),
+            },
             units: Vec::new(),
             gateways: BTreeMap::new(),
             gateways_ms: BTreeMap::new(),
@@ -113,14 +138,21 @@ impl Control {
 
     /// Replaces the records by those of the backup, as a restore does.
     pub fn restore(&mut self) {
-        let Some(backup) = self.backup.clone() else { return };
+        let Some(backup) = self.backup.clone() else {
+            return;
+        };
         // Exceed every revision issued so far.
         self.store.revision.0 += RESTORE_GAP;
         self.store.operations.clear();
         let revision = self.store.revision;
         let reason = "the store was restored".to_owned();
         let restored = |unit: Unit| {
-            let status = mark_stale(&unit.spec, &unit.status, reason.clone(), Timestamp::UNIX_EPOCH);
+            let status = mark_stale(
+                &unit.spec,
+                &unit.status,
+                reason.clone(),
+                Timestamp::UNIX_EPOCH,
+            );
             Unit { status, ..unit }.with_revision(revision)
         };
         self.store.units = backup.into_iter().map(restored).collect();

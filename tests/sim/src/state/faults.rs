@@ -100,14 +100,19 @@ impl Plan {
 
         // A patient run covers more virtual time, so there are fewer of them.
         let is_patient = rng.random_bool(if scenario.only_stalls() { 0.5 } else { 0.15 });
-        let timing = if is_patient { TimingProfile::Patient } else { TimingProfile::Fast };
+        let timing = if is_patient {
+            TimingProfile::Patient
+        } else {
+            TimingProfile::Fast
+        };
         let bound = bound(&options.timing(timing));
         if scenario.only_stalls() {
             (faults, calm) = draw_stalls(rng, scenario, &Timing::of(timing));
         }
         if is_patient && scenario != Scenario::Busy {
-            for profile in
-                [TimingProfile::Fast, TimingProfile::Patient].into_iter().take(rng.random_range(0..=2))
+            for profile in [TimingProfile::Fast, TimingProfile::Patient]
+                .into_iter()
+                .take(rng.random_range(0..=2))
             {
                 faults.push((rng.random_range(begin..calm), Fault::SetTiming(profile)));
             }
@@ -125,15 +130,25 @@ impl Plan {
             for _ in 0..rng.random_range(1..=2) {
                 let backup = rng.random_range(begin / 2..calm);
                 faults.push((backup, Fault::Backup));
-                faults.push((rng.random_range(backup..heal.max(backup + SECOND)), Fault::Restore));
+                faults.push((
+                    rng.random_range(backup..heal.max(backup + SECOND)),
+                    Fault::Restore,
+                ));
             }
         }
         faults.sort_by_key(|(time, _)| *time);
-        let moves =
-            if matches!(scenario, Scenario::Calm | Scenario::Busy) { 0 } else { rng.random_range(0..=6) };
+        let moves = if matches!(scenario, Scenario::Calm | Scenario::Busy) {
+            0
+        } else {
+            rng.random_range(0..=6)
+        };
         let lossy = scenario.cuts() && rng.random_bool(0.5);
         let noise = if lossy {
-            (rng.random_range(0.0..0.2), rng.random_range(0.0..0.1), rng.random_range(0.0..0.03))
+            (
+                rng.random_range(0.0..0.2),
+                rng.random_range(0.0..0.1),
+                rng.random_range(0.0..0.03),
+            )
         } else {
             (0.0, 0.0, 0.0)
         };
@@ -148,8 +163,14 @@ impl Plan {
             end: heal + RECOVERY_MAX,
             fast: rng.random_bool(0.5),
             slow_link: std::array::from_fn(|_| scenario.has_faults() && rng.random_bool(0.3)),
-            slow_replay: std::array::from_fn(|_| scenario != Scenario::Calm && rng.random_bool(0.3)),
-            at_step: if scenario.crashes() && rng.random_bool(0.7) { rng.random_range(1..=15) } else { 0 },
+            slow_replay: std::array::from_fn(|_| {
+                scenario != Scenario::Calm && rng.random_bool(0.3)
+            }),
+            at_step: if scenario.crashes() && rng.random_bool(0.7) {
+                rng.random_range(1..=15)
+            } else {
+                0
+            },
             noise,
         }
     }
@@ -161,11 +182,18 @@ fn draw_faults(
     units: usize,
     when: Range<Micros>,
 ) -> Vec<(Micros, Fault)> {
-    let count = if options.scenario.has_faults() { rng.random_range(1..=10) } else { 0 };
+    let count = if options.scenario.has_faults() {
+        rng.random_range(1..=10)
+    } else {
+        0
+    };
     let mut faults: Vec<(Micros, Fault)> = Vec::new();
     for _ in 0..count {
         // Correlated faults: some closely follow the previous one.
-        let after = faults.last().filter(|_| rng.random_bool(0.4)).map(|(time, _)| *time);
+        let after = faults
+            .last()
+            .filter(|_| rng.random_bool(0.4))
+            .map(|(time, _)| *time);
         let time = match after {
             Some(time) => time + rng.random_range(0..2_500 * MS),
             None => rng.random_range(when.clone()),
@@ -176,7 +204,11 @@ fn draw_faults(
 }
 
 /// Draws stalls, and returns them with the time by which all have ended.
-fn draw_stalls(rng: &mut ChaCha8Rng, scenario: Scenario, timing: &Timing) -> (Vec<(Micros, Fault)>, Micros) {
+fn draw_stalls(
+    rng: &mut ChaCha8Rng,
+    scenario: Scenario,
+    timing: &Timing,
+) -> (Vec<(Micros, Fault)>, Micros) {
     let is_tolerable = scenario == Scenario::Busy;
     let mut faults = Vec::new();
     let mut time = rng.random_range(5 * SECOND..8 * SECOND);
@@ -204,7 +236,11 @@ fn draw_stalls(rng: &mut ChaCha8Rng, scenario: Scenario, timing: &Timing) -> (Ve
 
         // Stalls add up unless a renewal succeeds between them.
         end = end.max(time + duration + 3 * timing.renew_ms * MS);
-        time = if is_tolerable { end } else { rng.random_range(time..end) };
+        time = if is_tolerable {
+            end
+        } else {
+            rng.random_range(time..end)
+        };
     }
     (faults, end)
 }
@@ -221,7 +257,10 @@ fn draw_absence(rng: &mut ChaCha8Rng, scenario: Scenario, duration: Micros) -> F
 }
 
 fn random_replica(rng: &mut ChaCha8Rng, units: usize) -> ReplicaId {
-    ReplicaId { dc: rng.random_range(0..DC_COUNT), unit: rng.random_range(0..units) }
+    ReplicaId {
+        dc: rng.random_range(0..DC_COUNT),
+        unit: rng.random_range(0..units),
+    }
 }
 
 fn random_process(rng: &mut ChaCha8Rng, units: usize, with_guards: bool) -> Proc {
@@ -294,6 +333,8 @@ pub(crate) fn isolation(dc: Dc) -> Cut {
     let others = (0..SITE_COUNT).filter(|other| *other != dc);
     Cut {
         channels: Channel::ALL.to_vec(),
-        links: others.flat_map(|other| [(dc, other), (other, dc)]).collect(),
+        links: others
+            .flat_map(|other| [(dc, other), (other, dc)])
+            .collect(),
     }
 }

@@ -110,7 +110,10 @@ impl Replica {
 
     /// The timing profile as far as the agent knows it.
     pub(crate) fn timing(&self) -> TimingProfile {
-        self.record.as_ref().map(|unit| unit.status.timing).unwrap_or_default()
+        self.record
+            .as_ref()
+            .map(|unit| unit.status.timing)
+            .unwrap_or_default()
     }
 
     /// The record on which promises are based.

@@ -54,7 +54,10 @@ pub struct Liveness {
 impl Liveness {
     /// The initial state.
     pub fn new(units: usize) -> Self {
-        Self { waits: vec![None; units], longest: 0 }
+        Self {
+            waits: vec![None; units],
+            longest: 0,
+        }
     }
 
     /// Restarts a unit's timer.

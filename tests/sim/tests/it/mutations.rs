@@ -21,9 +21,15 @@ fn assert_detected(bug: InjectedBug, scenario: Scenario, rules: &[&str]) -> u64 
 /// Asserts that a stall during an outage is detected by the continuous liveness check only.
 fn assert_detected_during_outage(bug: InjectedBug, scenario: Scenario) {
     let seed = assert_detected(bug, scenario, &[liveness::RULE]);
-    let options = Options { liveness_at_end_only: true, ..Options::new(scenario).with(bug) };
+    let options = Options {
+        liveness_at_end_only: true,
+        ..Options::new(scenario).with(bug)
+    };
     let violation = run(seed, &options).violation;
-    assert!(violation.is_none(), "seed {seed} is found at the end, too: {violation:?}");
+    assert!(
+        violation.is_none(),
+        "seed {seed} is found at the end, too: {violation:?}"
+    );
 }
 
 const SINGLE_PRIMARY: &[&str] = &["one database serves", "an election waits for the lease"];
@@ -36,14 +42,22 @@ const SPLIT: &str = "no split brain";
 #[test]
 #[ignore = "full: hundreds of simulator seeds"]
 fn detects_skipped_lease_margin() {
-    assert_detected(InjectedBug::SkipMargin, Scenario::Everything, SINGLE_PRIMARY);
+    assert_detected(
+        InjectedBug::SkipMargin,
+        Scenario::Everything,
+        SINGLE_PRIMARY,
+    );
 }
 
 #[test]
 fn detects_unrecorded_relaxation() {
     // Split brain is possible because a resumed machine runs briefly before its guard acts, and an
     // asynchronous primary can then acknowledge.
-    assert_detected(InjectedBug::RelaxBeforeRecording, Scenario::Crashes, &[CLAIMS, COPIES, SPLIT]);
+    assert_detected(
+        InjectedBug::RelaxBeforeRecording,
+        Scenario::Crashes,
+        &[CLAIMS, COPIES, SPLIT],
+    );
 }
 
 #[test]
@@ -62,33 +76,57 @@ fn detects_running_receivers() {
 
 #[test]
 fn detects_unknown_as_absent() {
-    assert_detected(InjectedBug::UnknownIsAbsent, Scenario::Partitions, SINGLE_PRIMARY);
+    assert_detected(
+        InjectedBug::UnknownIsAbsent,
+        Scenario::Partitions,
+        SINGLE_PRIMARY,
+    );
 }
 
 #[test]
 #[ignore = "full: hundreds of simulator seeds"]
 fn detects_forgotten_grants() {
-    assert_detected(InjectedBug::ForgetGrants, Scenario::Everything, SINGLE_PRIMARY);
+    assert_detected(
+        InjectedBug::ForgetGrants,
+        Scenario::Everything,
+        SINGLE_PRIMARY,
+    );
 }
 
 #[test]
 fn detects_confirmation_by_statistics() {
-    assert_detected(InjectedBug::ConfirmByStatistics, Scenario::Moves, &[CLAIMS, COPIES, PROOF]);
+    assert_detected(
+        InjectedBug::ConfirmByStatistics,
+        Scenario::Moves,
+        &[CLAIMS, COPIES, PROOF],
+    );
 }
 
 #[test]
 fn detects_trusted_cancelled_wait() {
-    assert_detected(InjectedBug::TrustCancelled, Scenario::Crashes, &[CLAIMS, COPIES]);
+    assert_detected(
+        InjectedBug::TrustCancelled,
+        Scenario::Crashes,
+        &[CLAIMS, COPIES],
+    );
 }
 
 #[test]
 fn detects_unreplicated_replay() {
-    assert_detected(InjectedBug::ReplayAtOnce, Scenario::Partitions, &[CLAIMS, COPIES]);
+    assert_detected(
+        InjectedBug::ReplayAtOnce,
+        Scenario::Partitions,
+        &[CLAIMS, COPIES],
+    );
 }
 
 #[test]
 fn detects_double_promotion() {
-    assert_detected(InjectedBug::LeadTwice, Scenario::Crashes, &["an epoch's primary runs once"]);
+    assert_detected(
+        InjectedBug::LeadTwice,
+        Scenario::Crashes,
+        &["an epoch's primary runs once"],
+    );
 }
 
 #[test]
@@ -109,5 +147,9 @@ fn detects_prematurely_shortened_lease() {
 
 #[test]
 fn detects_failover_after_short_disk_stall() {
-    assert_detected(InjectedBug::ImpatientProbe, Scenario::Busy, &[liveness::STALL_RULE]);
+    assert_detected(
+        InjectedBug::ImpatientProbe,
+        Scenario::Busy,
+        &[liveness::STALL_RULE],
+    );
 }

@@ -47,14 +47,25 @@ fn check_first(scenario: Scenario, count: u64) {
     });
     let name = format!("{scenario:?}").to_lowercase();
     if let Some(failed) = failed {
-        let detail = failed.violation.map_or_else(String::new, |v| format!("{}: {}", v.rule, v.detail));
-        let again = format!("cargo run -p dujiang-sim -- --scenario {name} --seed {} --trace", failed.seed);
+        let detail = failed
+            .violation
+            .map_or_else(String::new, |v| format!("{}: {}", v.rule, v.detail));
+        let again = format!(
+            "cargo run -p dujiang-sim -- --scenario {name} --seed {} --trace",
+            failed.seed
+        );
         panic!("seed {} breaks {detail}\n{again}", failed.seed);
     }
-    assert!(acknowledged.into_inner() > seeds * 50, "hardly any write was acknowledged in {name}");
+    assert!(
+        acknowledged.into_inner() > seeds * 50,
+        "hardly any write was acknowledged in {name}"
+    );
     // Liveness is only tested by long outages.
     let enough = !scenario.has_faults() || absences.into_inner() * 10 > seeds;
-    assert!(enough, "hardly any data center stayed away for long in {name}");
+    assert!(
+        enough,
+        "hardly any data center stayed away for long in {name}"
+    );
 }
 
 #[test]
@@ -62,10 +73,17 @@ fn seed_ranges_are_disjoint() {
     let mut next = 1;
     for scenario in Scenario::ALL {
         let seeds = seeds_of(scenario);
-        assert!(seeds.start == next && !seeds.is_empty(), "{scenario:?} runs {seeds:?}");
+        assert!(
+            seeds.start == next && !seeds.is_empty(),
+            "{scenario:?} runs {seeds:?}"
+        );
         next = seeds.end;
     }
-    assert!(next > DISTINCT_MIN, "only {} distinct seeds are run", next - 1);
+    assert!(
+        next > DISTINCT_MIN,
+        "only {} distinct seeds are run",
+        next - 1
+    );
 }
 
 #[test]
@@ -121,7 +139,12 @@ fn stalls() {
 #[test]
 #[ignore = "full: hundreds of simulator seeds"]
 fn all_seeds_of_sampled_scenarios() {
-    for scenario in [Scenario::Everything, Scenario::Regions, Scenario::Busy, Scenario::Stalls] {
+    for scenario in [
+        Scenario::Everything,
+        Scenario::Regions,
+        Scenario::Busy,
+        Scenario::Stalls,
+    ] {
         check_scenario(scenario);
     }
 }
@@ -129,9 +152,15 @@ fn all_seeds_of_sampled_scenarios() {
 #[test]
 fn runs_are_deterministic() {
     for scenario in Scenario::ALL {
-        let options = Options { trace: true, ..Options::new(scenario) };
+        let options = Options {
+            trace: true,
+            ..Options::new(scenario)
+        };
         let (first, second) = (run(7, &options), run(7, &options));
         assert!(first.trace.len() > 20);
-        assert!(first.trace == second.trace, "{scenario:?}: seed 7 took two different courses");
+        assert!(
+            first.trace == second.trace,
+            "{scenario:?}: seed 7 took two different courses"
+        );
     }
 }

@@ -186,7 +186,10 @@ pub struct NoticeCancellation {
 impl NoticeCancellation {
     /// A cancellation after all entries of `day`.
     pub const fn at_end_of(day: Date) -> Self {
-        Self { on: day, after_entry: i64::MAX.unsigned_abs() }
+        Self {
+            on: day,
+            after_entry: i64::MAX.unsigned_abs(),
+        }
     }
 }
 

@@ -78,12 +78,22 @@ pub(super) fn schedule(loan: &Loan, drawn: Date) -> Option<Vec<Row>> {
             DayCount::Months => i64::from(loan.every_months) * 30,
             count => days(count, from, due),
         };
-        periods.push(Period { from, due, interest_days });
+        periods.push(Period {
+            from,
+            due,
+            interest_days,
+        });
         from = due;
     }
     let principal = i128::from(loan.principal_minor);
     let rate = Fraction::percent(&loan.rate)?;
-    amortize(loan, &rate, principal, &payment_rule(loan, &rate, principal, &periods)?, &periods)
+    amortize(
+        loan,
+        &rate,
+        principal,
+        &payment_rule(loan, &rate, principal, &periods)?,
+        &periods,
+    )
 }
 
 /// Computes the constant amount that amortizes `principal` over `periods`.
@@ -101,10 +111,17 @@ pub(super) fn payment_rule(
             let (mut compound_factor, mut annuity_factor) = (one.clone(), Fraction::zero());
             for period in periods {
                 let growth = one.plus(&rate.scaled(period.interest_days.into(), year(loan.days)));
-                (compound_factor, annuity_factor) =
-                    (compound_factor.times(&growth), annuity_factor.times(&growth).plus(&one));
+                (compound_factor, annuity_factor) = (
+                    compound_factor.times(&growth),
+                    annuity_factor.times(&growth).plus(&one),
+                );
             }
-            PaymentRule::Amount(compound_factor.scaled(principal, 1).divided(&annuity_factor)?.rounded())
+            PaymentRule::Amount(
+                compound_factor
+                    .scaled(principal, 1)
+                    .divided(&annuity_factor)?
+                    .rounded(),
+            )
         }
         Method::EqualPrincipal => PaymentRule::Principal(Fraction::new(principal, count).rounded()),
         Method::Bullet => PaymentRule::Principal(0),
@@ -125,7 +142,9 @@ pub(super) fn amortize(
         if opening == 0 {
             break;
         }
-        let interest = rate.scaled(opening * i128::from(period.interest_days), year(loan.days)).rounded();
+        let interest = rate
+            .scaled(opening * i128::from(period.interest_days), year(loan.days))
+            .rounded();
         let principal = match rule {
             _ if number == last => opening,
             PaymentRule::Amount(amount) => (amount - interest).max(0),

@@ -1,8 +1,8 @@
 //! Audit of intermember positions and interbank payments.
 
 use dujiang_bank_auditor::input::{
-    Account, AuditInput, BookingEntity, Clearing, ClearingOutcome, ClearingRecord, Closing, Entry, Exchanges,
-    Interbank, Kind, PaymentDirection, Product, ReportedBalance, ReportedLine,
+    Account, AuditInput, BookingEntity, Clearing, ClearingOutcome, ClearingRecord, Closing, Entry,
+    Exchanges, Interbank, Kind, PaymentDirection, Product, ReportedBalance, ReportedLine,
 };
 use dujiang_bank_auditor::{Currency, audit};
 
@@ -10,7 +10,10 @@ use crate::fixtures::{END, EntryBuilder, Mutation, account, report_trial};
 
 /// A 500 fen deposit, a 200 fen transfer to another member, and the intermember settlement.
 fn between_members() -> AuditInput {
-    let entity = |member: &str, branch: &str| BookingEntity { member: member.into(), branch: branch.into() };
+    let entity = |member: &str, branch: &str| BookingEntity {
+        member: member.into(),
+        branch: branch.into(),
+    };
     let (mut entries, mut trial) = (Vec::new(), Vec::new());
     let mut post = |posting: &str, lines: &[(&str, &str, &str, i64)]| {
         for (member, branch, code, credit_minor) in lines {
@@ -30,10 +33,19 @@ fn between_members() -> AuditInput {
             });
         }
     };
-    post("cash", &[("a", "1", "100101", -500), ("a", "1", "201101", 500)]);
-    post("payment", &[("a", "1", "201101", -200), ("b", "2", "201101", 200)]);
+    post(
+        "cash",
+        &[("a", "1", "100101", -500), ("a", "1", "201101", 500)],
+    );
+    post(
+        "payment",
+        &[("a", "1", "201101", -200), ("b", "2", "201101", 200)],
+    );
     for (member, minor) in [("a", 200), ("b", -200)] {
-        let own = [(member, "0", "300103", -minor), (member, "0", "101101", minor)];
+        let own = [
+            (member, "0", "300103", -minor),
+            (member, "0", "101101", minor),
+        ];
         let centre = [("0", "0", "300103", minor), ("0", "0", "201201", -minor)];
         post(member, &[own, centre].concat());
     }
@@ -55,13 +67,22 @@ fn between_members() -> AuditInput {
         ("0", "0", "201201", 200, 200),
     ] {
         let (entity, code) = (entity(member, branch), code.into());
-        trial.push(ReportedLine { entity, currency: Currency::CNY, code, debits_minor, credits_minor });
+        trial.push(ReportedLine {
+            entity,
+            currency: Currency::CNY,
+            code,
+            debits_minor,
+            credits_minor,
+        });
     }
     let saver = |member: &str, branch: &str| Account {
         entity: entity(member, branch),
         ..account(member, END, "201101", Product::Plain)
     };
-    let balance = |account: &str, balance_minor| ReportedBalance { account: account.into(), balance_minor };
+    let balance = |account: &str, balance_minor| ReportedBalance {
+        account: account.into(),
+        balance_minor,
+    };
     AuditInput {
         closed_through: END,
         accounts: vec![saver("a", "1"), saver("b", "2")],
@@ -70,7 +91,10 @@ fn between_members() -> AuditInput {
         rates: Vec::new(),
         risk: Vec::new(),
         holidays: Vec::new(),
-        closings: vec![Closing { day: END, last_entry }],
+        closings: vec![Closing {
+            day: END,
+            last_entry,
+        }],
         clearing: Some(Clearing {
             centre: "0".into(),
             desk: "0".into(),
@@ -92,9 +116,21 @@ fn checks_clearing_positions() {
     let clean = audit(&between_members());
     assert!(clean.is_clean(), "{:#?}", clean.findings);
     let mutations: [Mutation; 5] = [
-        ("inflated credit", |b| b.entries[3].credit_minor += 1, "posting.unbalanced"),
-        ("one branch claims less", |b| b.trial[2].credits_minor -= 1, "trial.open"),
-        ("missing settlement", |b| b.entries.truncate(4), "members.open"),
+        (
+            "inflated credit",
+            |b| b.entries[3].credit_minor += 1,
+            "posting.unbalanced",
+        ),
+        (
+            "one branch claims less",
+            |b| b.trial[2].credits_minor -= 1,
+            "trial.open",
+        ),
+        (
+            "missing settlement",
+            |b| b.entries.truncate(4),
+            "members.open",
+        ),
         (
             "settled with too much",
             |b| b.entries[4..8].iter_mut().for_each(|e| e.credit_minor *= 2),
@@ -110,7 +146,11 @@ fn checks_clearing_positions() {
         let mut input = between_members();
         mutate(&mut input);
         let report = audit(&input);
-        assert!(report.counts.contains_key(rule), "{case}: {:?}", report.counts);
+        assert!(
+            report.counts.contains_key(rule),
+            "{case}: {:?}",
+            report.counts
+        );
     }
 }
 
@@ -118,18 +158,38 @@ fn checks_clearing_positions() {
 fn with_interbank_payments() -> AuditInput {
     let mut builder = EntryBuilder(Vec::new());
     let payer = Some("payer");
-    builder.post(Kind::Other, (6, 20), [(None, "100101", -1_000), (payer, "201101", 1_000)]);
+    builder.post(
+        Kind::Other,
+        (6, 20),
+        [(None, "100101", -1_000), (payer, "201101", 1_000)],
+    );
     let mut pay = |payment: &str, kind, lines| {
         builder.post(kind, (6, 20), lines);
         let of_posting = builder.0.iter_mut().rev().take(2);
         of_posting.for_each(|entry| entry.payment = Some(payment.to_owned()));
     };
     for (payment, minor) in [("a", 100), ("b", 200), ("c", 300)] {
-        pay(payment, Kind::Payment, [(payer, "201101", -minor), (None, "300104", minor)]);
+        pay(
+            payment,
+            Kind::Payment,
+            [(payer, "201101", -minor), (None, "300104", minor)],
+        );
     }
-    pay("a", Kind::Other, [(None, "300104", -100), (None, "100302", 100)]);
-    pay("b", Kind::Other, [(None, "300104", -200), (payer, "201101", 200)]);
-    pay("x", Kind::Other, [(None, "100302", -40), (payer, "201101", 40)]);
+    pay(
+        "a",
+        Kind::Other,
+        [(None, "300104", -100), (None, "100302", 100)],
+    );
+    pay(
+        "b",
+        Kind::Other,
+        [(None, "300104", -200), (payer, "201101", 200)],
+    );
+    pay(
+        "x",
+        Kind::Other,
+        [(None, "100302", -40), (payer, "201101", 40)],
+    );
     let records = |payment: &str, direction, minor, end| ClearingRecord {
         payment: payment.into(),
         direction,
@@ -151,14 +211,24 @@ fn with_interbank_payments() -> AuditInput {
         rates: Vec::new(),
         risk: Vec::new(),
         holidays: Vec::new(),
-        closings: vec![Closing { day: END, last_entry }],
+        closings: vec![Closing {
+            day: END,
+            last_entry,
+        }],
         clearing: None,
         receivables: None,
-        interbank: Some(Interbank { in_transit: "300104".into(), nostro: "100302".into(), records }),
+        interbank: Some(Interbank {
+            in_transit: "300104".into(),
+            nostro: "100302".into(),
+            records,
+        }),
         overdraft_allowance: None,
         retained_profit: None,
         exchanges: Exchanges::default(),
-        balances: vec![ReportedBalance { account: "payer".into(), balance_minor: 640 }],
+        balances: vec![ReportedBalance {
+            account: "payer".into(),
+            balance_minor: 640,
+        }],
         trial: Vec::new(),
     };
     report_trial(&mut input);
@@ -189,31 +259,58 @@ fn reconciles_interbank_payments() {
             |b| clearing_records(b)[0].outcome = ClearingOutcome::Rejected,
             "payment.held",
         ),
-        ("amount mismatch", |b| clearing_records(b)[0].minor = 99, "payment.sent"),
+        (
+            "amount mismatch",
+            |b| clearing_records(b)[0].minor = 99,
+            "payment.sent",
+        ),
         (
             "settled but still in transit",
             |b| clearing_records(b)[0].payment = "c".into(),
             "payment.under_way",
         ),
-        ("credit without record", |b| drop(clearing_records(b).remove(2)), "payment.unknown"),
+        (
+            "credit without record",
+            |b| drop(clearing_records(b).remove(2)),
+            "payment.unknown",
+        ),
         (
             "record without credit",
             |b| clearing_records(b)[3].outcome = ClearingOutcome::Settled,
             "payment.missing",
         ),
-        ("orphan transit entry", |b| b.entries[7].payment = None, "ledger.agreements"),
-        ("refund to wrong account", |b| b.entries[11].account = Some("other".into()), "payment.account"),
-        ("refund without record", |b| drop(clearing_records(b).remove(1)), "payment.under_way"),
+        (
+            "orphan transit entry",
+            |b| b.entries[7].payment = None,
+            "ledger.agreements",
+        ),
+        (
+            "refund to wrong account",
+            |b| b.entries[11].account = Some("other".into()),
+            "payment.account",
+        ),
+        (
+            "refund without record",
+            |b| drop(clearing_records(b).remove(1)),
+            "payment.under_way",
+        ),
     ];
     for (case, mutate, rule) in mutations {
         let mut input = with_interbank_payments();
         mutate(&mut input);
         let report = audit(&input);
-        assert!(report.counts.contains_key(rule), "{case}: {:?}", report.counts);
+        assert!(
+            report.counts.contains_key(rule),
+            "{case}: {:?}",
+            report.counts
+        );
     }
     // Duplicate settlement, refund and credit.
-    for (posting, rule) in [(8..10, "payment.held"), (10..12, "payment.under_way"), (12..14, "payment.held")]
-    {
+    for (posting, rule) in [
+        (8..10, "payment.held"),
+        (10..12, "payment.under_way"),
+        (12..14, "payment.held"),
+    ] {
         let mut input = with_interbank_payments();
         again(&mut input, posting);
         assert!(audit(&input).counts.contains_key(rule));

@@ -2,21 +2,28 @@
 
 use dujiang_bank_auditor::Currency;
 use dujiang_bank_auditor::input::{
-    Account, AuditInput, BookingEntity, Closing, DayCount, Deposit, DepositTerms, Entry, Exchanges, Fixing,
-    Kind, Loan, Method, PostedRate, Product, RateRef, Remainder, ReportedBalance, ReportedLine, Risk, Tier,
+    Account, AuditInput, BookingEntity, Closing, DayCount, Deposit, DepositTerms, Entry, Exchanges,
+    Fixing, Kind, Loan, Method, PostedRate, Product, RateRef, Remainder, ReportedBalance,
+    ReportedLine, Risk, Tier,
 };
 use jiff::civil::{Date, date};
 
 pub(crate) const END: Date = date(2003, 6, 20);
 
 pub(crate) fn test_entity() -> BookingEntity {
-    BookingEntity { member: "qingshen".into(), branch: "1".into() }
+    BookingEntity {
+        member: "qingshen".into(),
+        branch: "1".into(),
+    }
 }
 
 /// 10,000 yuan at 0.72 % less 20 % tax, settled on the 20th of each quarter's last month: 14.40 and 14.42 in the first two.
 pub(crate) fn savings() -> Product {
     let terms = DepositTerms {
-        tiers: vec![Tier { from_minor: 0, rate: RateRef::Posted("current".into(), "0%".into()) }],
+        tiers: vec![Tier {
+            from_minor: 0,
+            rate: RateRef::Posted("current".into(), "0%".into()),
+        }],
         marginal: false,
         fixing: Fixing::SettlementDay,
         days: DayCount::ThirtyE360,
@@ -72,7 +79,12 @@ pub(crate) fn risk() -> Risk {
 pub(crate) struct EntryBuilder(pub(crate) Vec<Entry>);
 
 impl EntryBuilder {
-    pub(crate) fn post(&mut self, kind: Kind, (month, day): (i8, i8), lines: [(Option<&str>, &str, i64); 2]) {
+    pub(crate) fn post(
+        &mut self,
+        kind: Kind,
+        (month, day): (i8, i8),
+        lines: [(Option<&str>, &str, i64); 2],
+    ) {
         let year = if month == 12 { 2002 } else { 2003 };
         let posting = format!("p{}", self.0.len());
         for (account, code, credit_minor) in lines {
@@ -114,12 +126,21 @@ pub(crate) fn report_trial(input: &mut AuditInput) {
 
 pub(crate) fn report_trial_through(input: &mut AuditInput, end: Date) {
     input.trial.clear();
-    let mut codes: Vec<_> = input.entries.iter().map(|entry| entry.code.clone()).collect();
+    let mut codes: Vec<_> = input
+        .entries
+        .iter()
+        .map(|entry| entry.code.clone())
+        .collect();
     codes.sort_unstable();
     codes.dedup();
     for code in codes {
-        let of_code = input.entries.iter().filter(|entry| entry.code == code && entry.booked_on <= end);
-        let minors: Vec<_> = of_code.map(|entry| i128::from(entry.credit_minor)).collect();
+        let of_code = input
+            .entries
+            .iter()
+            .filter(|entry| entry.code == code && entry.booked_on <= end);
+        let minors: Vec<_> = of_code
+            .map(|entry| i128::from(entry.credit_minor))
+            .collect();
         input.trial.push(ReportedLine {
             entity: test_entity(),
             currency: Currency::CNY,
@@ -133,21 +154,68 @@ pub(crate) fn report_trial_through(input: &mut AuditInput, end: Date) {
 pub(crate) fn valid_input() -> AuditInput {
     let mut builder = EntryBuilder(Vec::new());
     let (deposit, loan) = (Some("saver"), Some("loan"));
-    builder.post(Kind::Other, (12, 21), [(None, "100101", -1_000_000), (deposit, "201101", 1_000_000)]);
-    builder.post(Kind::Accrual, (3, 20), [(None, "641101", -1_800), (None, "223101", 1_800)]);
-    builder.post(Kind::Interest, (3, 21), [(deposit, "223101", -1_800), (deposit, "201101", 1_800)]);
-    builder.post(Kind::Tax, (3, 21), [(deposit, "201101", -360), (deposit, "222101", 360)]);
-    builder.post(Kind::Other, (6, 10), [(loan, "130301", -100_000), (None, "100101", 100_000)]);
+    builder.post(
+        Kind::Other,
+        (12, 21),
+        [(None, "100101", -1_000_000), (deposit, "201101", 1_000_000)],
+    );
+    builder.post(
+        Kind::Accrual,
+        (3, 20),
+        [(None, "641101", -1_800), (None, "223101", 1_800)],
+    );
+    builder.post(
+        Kind::Interest,
+        (3, 21),
+        [(deposit, "223101", -1_800), (deposit, "201101", 1_800)],
+    );
+    builder.post(
+        Kind::Tax,
+        (3, 21),
+        [(deposit, "201101", -360), (deposit, "222101", 360)],
+    );
+    builder.post(
+        Kind::Other,
+        (6, 10),
+        [(loan, "130301", -100_000), (None, "100101", 100_000)],
+    );
     // 11/30 of 1,000 fen, rounded half up.
-    builder.post(Kind::Accrual, (6, 20), [(None, "113201", -367), (None, "601101", 367)]);
-    builder.post(Kind::Accrual, (6, 20), [(None, "670101", -1_000), (None, "130401", 1_000)]);
+    builder.post(
+        Kind::Accrual,
+        (6, 20),
+        [(None, "113201", -367), (None, "601101", 367)],
+    );
+    builder.post(
+        Kind::Accrual,
+        (6, 20),
+        [(None, "670101", -1_000), (None, "130401", 1_000)],
+    );
     // 10,014 whole yuan for 90 days: 1,802.52 fen.
-    builder.post(Kind::Accrual, (6, 20), [(None, "641101", -1_803), (None, "223101", 1_803)]);
+    builder.post(
+        Kind::Accrual,
+        (6, 20),
+        [(None, "641101", -1_803), (None, "223101", 1_803)],
+    );
     let last_entry = builder.0.len() as u64;
-    builder.post(Kind::Interest, (6, 21), [(deposit, "223101", -1_803), (deposit, "201101", 1_803)]);
-    builder.post(Kind::Tax, (6, 21), [(deposit, "201101", -361), (deposit, "222101", 361)]);
-    let balance = |account: &str, balance_minor| ReportedBalance { account: account.into(), balance_minor };
-    let rate = |from, rate: &str| PostedRate { name: "current".into(), from, rate: rate.into() };
+    builder.post(
+        Kind::Interest,
+        (6, 21),
+        [(deposit, "223101", -1_803), (deposit, "201101", 1_803)],
+    );
+    builder.post(
+        Kind::Tax,
+        (6, 21),
+        [(deposit, "201101", -361), (deposit, "222101", 361)],
+    );
+    let balance = |account: &str, balance_minor| ReportedBalance {
+        account: account.into(),
+        balance_minor,
+    };
+    let rate = |from, rate: &str| PostedRate {
+        name: "current".into(),
+        from,
+        rate: rate.into(),
+    };
     let mut input = AuditInput {
         closed_through: END,
         accounts: vec![
@@ -156,10 +224,16 @@ pub(crate) fn valid_input() -> AuditInput {
         ],
         entries: builder.0,
         conditions: Vec::new(),
-        rates: vec![rate(date(2002, 2, 21), "0.72%"), rate(date(2003, 6, 21), "0.5%")],
+        rates: vec![
+            rate(date(2002, 2, 21), "0.72%"),
+            rate(date(2003, 6, 21), "0.5%"),
+        ],
         risk: vec![risk()],
         holidays: Vec::new(),
-        closings: vec![Closing { day: END, last_entry }],
+        closings: vec![Closing {
+            day: END,
+            last_entry,
+        }],
         clearing: None,
         receivables: None,
         interbank: None,
@@ -177,11 +251,15 @@ pub(crate) fn valid_input() -> AuditInput {
 pub(crate) type Mutation = (&'static str, fn(&mut AuditInput), &'static str);
 
 pub(crate) fn terms(input: &mut AuditInput) -> &mut DepositTerms {
-    let Product::Deposit(deposit) = &mut input.accounts[0].product else { unreachable!() };
+    let Product::Deposit(deposit) = &mut input.accounts[0].product else {
+        unreachable!()
+    };
     &mut deposit.terms
 }
 
 pub(crate) fn loan(input: &mut AuditInput) -> &mut Loan {
-    let Product::Loan(loan) = &mut input.accounts[1].product else { unreachable!() };
+    let Product::Loan(loan) = &mut input.accounts[1].product else {
+        unreachable!()
+    };
     loan
 }

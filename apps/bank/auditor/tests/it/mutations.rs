@@ -10,56 +10,203 @@ use dujiang_bank_auditor::{FINDINGS_PER_RULE_MAX, audit};
 use jiff::civil::{Date, date};
 
 use crate::fixtures::{
-    END, EntryBuilder, Mutation, account, bullet_loan, loan, report_trial, report_trial_through, risk, terms,
-    valid_input,
+    END, EntryBuilder, Mutation, account, bullet_loan, loan, report_trial, report_trial_through,
+    risk, terms, valid_input,
 };
 
 const MUTATIONS: &[Mutation] = &[
-    ("an entry is gone", |b| drop(b.entries.remove(1)), "posting.unbalanced"),
-    ("an entry is larger", |b| b.entries[1].credit_minor += 1, "posting.unbalanced"),
-    ("wrong booking entity", |b| b.entries[0].entity.branch = "2".into(), "posting.unbalanced"),
-    ("an entry is in another currency", |b| b.entries[1].currency = "USD".parse().unwrap(), "entry.currency"),
-    ("an account's entry is elsewhere", |b| b.entries[1].entity.branch = "2".into(), "entry.place"),
-    ("unknown account", |b| b.entries[1].account = Some("nobody".into()), "entry.no_account"),
-    ("zero amount", |b| b.entries[1].credit_minor = 0, "entry.nothing"),
-    ("duplicate entry number", |b| b.entries[1].number = 1, "entry.twice"),
-    ("a posting over two days", |b| b.entries[1].booked_on = date(2002, 12, 22), "posting.torn"),
-    ("an entry before the account", |b| b.accounts[0].opened = date(2002, 12, 22), "entry.not_open"),
-    ("an entry in a day that was closed", |b| b.closings[0].last_entry -= 1, "entry.after_closing"),
-    ("another balance is claimed", |b| b.balances[0].balance_minor += 1, "balance"),
-    ("no balance is claimed", |b| drop(b.balances.remove(1)), "balance.missing"),
-    ("orphan balance", |b| b.balances[0].account = "nobody".into(), "balance.no_account"),
-    ("a limit was broken", |b| b.accounts[0].limit_minor = 1_001_800, "balance.below_limit"),
-    ("closed with money on it", |b| b.accounts[0].closed = Some(date(2003, 6, 21)), "balance.closed"),
-    ("the trial balance says more", |b| b.trial[0].credits_minor += 1, "trial.credits"),
-    ("the trial balance has a line less", |b| drop(b.trial.pop()), "trial.unbalanced"),
-    ("customers' money without account", |b| b.entries[1].account = None, "ledger.no_account"),
-    ("another rate", |b| b.rates[0].rate = "0.73%".into(), "deposit.interest"),
-    ("another rate of tax", |b| terms(b).tax = Some(RateRef::Fixed("19%".into())), "deposit.tax"),
-    ("the rate of another day", |b| b.rates[1].from = date(2003, 6, 20), "deposit.settlement"),
+    (
+        "an entry is gone",
+        |b| drop(b.entries.remove(1)),
+        "posting.unbalanced",
+    ),
+    (
+        "an entry is larger",
+        |b| b.entries[1].credit_minor += 1,
+        "posting.unbalanced",
+    ),
+    (
+        "wrong booking entity",
+        |b| b.entries[0].entity.branch = "2".into(),
+        "posting.unbalanced",
+    ),
+    (
+        "an entry is in another currency",
+        |b| b.entries[1].currency = "USD".parse().unwrap(),
+        "entry.currency",
+    ),
+    (
+        "an account's entry is elsewhere",
+        |b| b.entries[1].entity.branch = "2".into(),
+        "entry.place",
+    ),
+    (
+        "unknown account",
+        |b| b.entries[1].account = Some("nobody".into()),
+        "entry.no_account",
+    ),
+    (
+        "zero amount",
+        |b| b.entries[1].credit_minor = 0,
+        "entry.nothing",
+    ),
+    (
+        "duplicate entry number",
+        |b| b.entries[1].number = 1,
+        "entry.twice",
+    ),
+    (
+        "a posting over two days",
+        |b| b.entries[1].booked_on = date(2002, 12, 22),
+        "posting.torn",
+    ),
+    (
+        "an entry before the account",
+        |b| b.accounts[0].opened = date(2002, 12, 22),
+        "entry.not_open",
+    ),
+    (
+        "an entry in a day that was closed",
+        |b| b.closings[0].last_entry -= 1,
+        "entry.after_closing",
+    ),
+    (
+        "another balance is claimed",
+        |b| b.balances[0].balance_minor += 1,
+        "balance",
+    ),
+    (
+        "no balance is claimed",
+        |b| drop(b.balances.remove(1)),
+        "balance.missing",
+    ),
+    (
+        "orphan balance",
+        |b| b.balances[0].account = "nobody".into(),
+        "balance.no_account",
+    ),
+    (
+        "a limit was broken",
+        |b| b.accounts[0].limit_minor = 1_001_800,
+        "balance.below_limit",
+    ),
+    (
+        "closed with money on it",
+        |b| b.accounts[0].closed = Some(date(2003, 6, 21)),
+        "balance.closed",
+    ),
+    (
+        "the trial balance says more",
+        |b| b.trial[0].credits_minor += 1,
+        "trial.credits",
+    ),
+    (
+        "the trial balance has a line less",
+        |b| drop(b.trial.pop()),
+        "trial.unbalanced",
+    ),
+    (
+        "customers' money without account",
+        |b| b.entries[1].account = None,
+        "ledger.no_account",
+    ),
+    (
+        "another rate",
+        |b| b.rates[0].rate = "0.73%".into(),
+        "deposit.interest",
+    ),
+    (
+        "another rate of tax",
+        |b| terms(b).tax = Some(RateRef::Fixed("19%".into())),
+        "deposit.tax",
+    ),
+    (
+        "the rate of another day",
+        |b| b.rates[1].from = date(2003, 6, 20),
+        "deposit.settlement",
+    ),
     ("no rate", |b| b.rates.clear(), "deposit.rate"),
-    ("invalid rate", |b| b.rates[0].rate = "much".into(), "deposit.rate"),
-    ("late value date", |b| b.entries[1].value_on = date(2002, 12, 22), "deposit.interest"),
-    ("interest a day later", |b| value_of_interest(b, date(2003, 3, 22)), "deposit.settlement"),
-    ("a settlement is missing", |b| b.entries.retain(|e| e.posting != "p16"), "deposit.interest"),
-    ("accrued too much", |b| inflate(b, "p14"), "ledger.agreements"),
-    ("overstated loan income", |b| inflate(b, "p10"), "ledger.agreements"),
-    ("missing provision", |b| b.entries.retain(|e| e.posting != "p12"), "ledger.agreements"),
-    ("another loan was agreed", |b| loan(b).rate = "13%".into(), "ledger.agreements"),
-    ("higher provision rate", |b| b.risk.push(stricter()), "ledger.agreements"),
+    (
+        "invalid rate",
+        |b| b.rates[0].rate = "much".into(),
+        "deposit.rate",
+    ),
+    (
+        "late value date",
+        |b| b.entries[1].value_on = date(2002, 12, 22),
+        "deposit.interest",
+    ),
+    (
+        "interest a day later",
+        |b| value_of_interest(b, date(2003, 3, 22)),
+        "deposit.settlement",
+    ),
+    (
+        "a settlement is missing",
+        |b| b.entries.retain(|e| e.posting != "p16"),
+        "deposit.interest",
+    ),
+    (
+        "accrued too much",
+        |b| inflate(b, "p14"),
+        "ledger.agreements",
+    ),
+    (
+        "overstated loan income",
+        |b| inflate(b, "p10"),
+        "ledger.agreements",
+    ),
+    (
+        "missing provision",
+        |b| b.entries.retain(|e| e.posting != "p12"),
+        "ledger.agreements",
+    ),
+    (
+        "another loan was agreed",
+        |b| loan(b).rate = "13%".into(),
+        "ledger.agreements",
+    ),
+    (
+        "higher provision rate",
+        |b| b.risk.push(stricter()),
+        "ledger.agreements",
+    ),
     ("missing risk table", |b| b.risk.clear(), "loan.agreement"),
-    ("a loan of no periods", |b| loan(b).periods = 0, "loan.agreement"),
-    ("a loan of too many periods", |b| loan(b).periods = u16::MAX, "loan.agreement"),
-    ("a loan is repaid before it is due", |b| b.entries[8..10].iter_mut().for_each(repay), "loan.not_due"),
-    ("the same account twice", |b| b.accounts.push(b.accounts[0].clone()), "account.twice"),
+    (
+        "a loan of no periods",
+        |b| loan(b).periods = 0,
+        "loan.agreement",
+    ),
+    (
+        "a loan of too many periods",
+        |b| loan(b).periods = u16::MAX,
+        "loan.agreement",
+    ),
+    (
+        "a loan is repaid before it is due",
+        |b| b.entries[8..10].iter_mut().for_each(repay),
+        "loan.not_due",
+    ),
+    (
+        "the same account twice",
+        |b| b.accounts.push(b.accounts[0].clone()),
+        "account.twice",
+    ),
 ];
 
 fn stricter() -> Risk {
-    Risk { from: END, provision_rates: ["3%", "5%", "25%", "50%", "100%"].map(Into::into), ..risk() }
+    Risk {
+        from: END,
+        provision_rates: ["3%", "5%", "25%", "50%", "100%"].map(Into::into),
+        ..risk()
+    }
 }
 
 fn value_of_interest(input: &mut AuditInput, day: Date) {
-    let interest = input.entries.iter_mut().filter(|entry| entry.kind == Kind::Interest);
+    let interest = input
+        .entries
+        .iter_mut()
+        .filter(|entry| entry.kind == Kind::Interest);
     interest.take(2).for_each(|entry| entry.value_on = day);
 }
 
@@ -70,7 +217,10 @@ fn repay(entry: &mut Entry) {
 
 /// Adds one fen to both sides, so the posting stays balanced.
 fn inflate(input: &mut AuditInput, posting: &str) {
-    let entries = input.entries.iter_mut().filter(|entry| entry.posting == posting);
+    let entries = input
+        .entries
+        .iter_mut()
+        .filter(|entry| entry.posting == posting);
     entries.for_each(|entry| entry.credit_minor += entry.credit_minor.signum());
 }
 
@@ -79,8 +229,14 @@ fn valid_ledger_is_clean() {
     let report = audit(&valid_input());
     assert!(report.is_clean(), "{:#?}", report.findings);
     let coverage = report.coverage;
-    assert_eq!((coverage.entries, coverage.postings, coverage.balances), (20, 10, 2));
-    assert_eq!((coverage.deposits, coverage.settlements, coverage.loans), (1, 2, 1));
+    assert_eq!(
+        (coverage.entries, coverage.postings, coverage.balances),
+        (20, 10, 2)
+    );
+    assert_eq!(
+        (coverage.deposits, coverage.settlements, coverage.loans),
+        (1, 2, 1)
+    );
 }
 
 #[test]
@@ -94,7 +250,11 @@ fn detects_every_mutation() {
             report_trial(&mut input);
         }
         let report = audit(&input);
-        assert!(report.counts.contains_key(*rule), "{case}: {:#?}", report.findings);
+        assert!(
+            report.counts.contains_key(*rule),
+            "{case}: {:#?}",
+            report.findings
+        );
     }
 }
 
@@ -110,10 +270,21 @@ fn overdue_loan_accrues_penalty_until_non_accrual() {
     ];
     for (day, penalty, interest, provision) in cases {
         let mut builder = EntryBuilder(Vec::new());
-        builder.post(Kind::Other, (6, 10), [(Some("loan"), "130301", -100_000), (None, "100101", 100_000)]);
+        builder.post(
+            Kind::Other,
+            (6, 10),
+            [
+                (Some("loan"), "130301", -100_000),
+                (None, "100101", 100_000),
+            ],
+        );
         let mut book = |code: &str, result: &str, minor: i64| {
             if minor != 0 {
-                builder.post(Kind::Accrual, (6, 20), [(None, code, -minor), (None, result, minor)]);
+                builder.post(
+                    Kind::Accrual,
+                    (6, 20),
+                    [(None, code, -minor), (None, result, minor)],
+                );
             }
         };
         book("113202", "601102", penalty);
@@ -134,7 +305,10 @@ fn overdue_loan_accrues_penalty_until_non_accrual() {
             overdraft_allowance: None,
             retained_profit: None,
             exchanges: Exchanges::default(),
-            balances: vec![ReportedBalance { account: "loan".into(), balance_minor: -100_000 }],
+            balances: vec![ReportedBalance {
+                account: "loan".into(),
+                balance_minor: -100_000,
+            }],
             trial: Vec::new(),
         };
         report_trial(&mut input);
@@ -155,23 +329,46 @@ fn overdraft_provision_grows_with_age() {
         (date(2004, 6, 5), 100_000),
     ] {
         let mut builder = EntryBuilder(Vec::new());
-        builder.post(Kind::Other, (6, 10), [(Some("payer"), "201101", -100_000), (None, "100101", 100_000)]);
-        builder.post(Kind::Accrual, (6, 10), [(None, "670101", -provision), (None, "130401", provision)]);
+        builder.post(
+            Kind::Other,
+            (6, 10),
+            [
+                (Some("payer"), "201101", -100_000),
+                (None, "100101", 100_000),
+            ],
+        );
+        builder.post(
+            Kind::Accrual,
+            (6, 10),
+            [(None, "670101", -provision), (None, "130401", provision)],
+        );
         let payer = account("payer", date(2003, 6, 10), "201101", Product::Plain);
         let mut input = AuditInput {
             closed_through: day,
-            accounts: vec![Account { limit_minor: -100_000, ..payer }],
+            accounts: vec![Account {
+                limit_minor: -100_000,
+                ..payer
+            }],
             entries: builder.0,
             closings: Vec::new(),
-            balances: vec![ReportedBalance { account: "payer".into(), balance_minor: -100_000 }],
+            balances: vec![ReportedBalance {
+                account: "payer".into(),
+                balance_minor: -100_000,
+            }],
             ..valid_input()
         };
         report_trial_through(&mut input, day);
         let report = audit(&input);
-        assert!(report.is_clean() && report.coverage.overdrafts == 1, "{day}: {report:#?}");
+        assert!(
+            report.is_clean() && report.coverage.overdrafts == 1,
+            "{day}: {report:#?}"
+        );
         inflate(&mut input, "p2");
         report_trial_through(&mut input, day);
-        assert!(audit(&input).counts.contains_key("ledger.agreements"), "{day}");
+        assert!(
+            audit(&input).counts.contains_key("ledger.agreements"),
+            "{day}"
+        );
     }
 }
 
@@ -181,17 +378,37 @@ fn recomputes_fees_and_limits() {
     let payer = Some("payer");
     let builder = |fee: i64| {
         let mut builder = EntryBuilder(Vec::new());
-        builder.post(Kind::Deposit, (6, 1), [(None, "100101", -10_000), (payer, "201101", 10_000)]);
-        for (on, minor, fee) in
-            [((6, 2), 900, 0), ((6, 2), 1_000, 10), ((6, 3), 100, 5), ((7, 1), 1_000, 0), ((7, 1), 800, fee)]
-        {
-            builder.post(Kind::Transfer, on, [(payer, "201101", -minor), (None, "300101", minor)]);
+        builder.post(
+            Kind::Deposit,
+            (6, 1),
+            [(None, "100101", -10_000), (payer, "201101", 10_000)],
+        );
+        for (on, minor, fee) in [
+            ((6, 2), 900, 0),
+            ((6, 2), 1_000, 10),
+            ((6, 3), 100, 5),
+            ((7, 1), 1_000, 0),
+            ((7, 1), 800, fee),
+        ] {
+            builder.post(
+                Kind::Transfer,
+                on,
+                [(payer, "201101", -minor), (None, "300101", minor)],
+            );
             if fee != 0 {
-                builder.post(Kind::Fee, on, [(payer, "201101", -fee), (None, "602101", fee)]);
+                builder.post(
+                    Kind::Fee,
+                    on,
+                    [(payer, "201101", -fee), (None, "602101", fee)],
+                );
             }
         }
-        let balance_minor =
-            builder.0.iter().filter(|entry| entry.account.is_some()).map(|entry| entry.credit_minor).sum();
+        let balance_minor = builder
+            .0
+            .iter()
+            .filter(|entry| entry.account.is_some())
+            .map(|entry| entry.credit_minor)
+            .sum();
         let mut input = AuditInput {
             closed_through: date(2003, 7, 1),
             accounts: vec![account("payer", date(2003, 6, 1), "201101", Product::Plain)],
@@ -224,7 +441,10 @@ fn recomputes_fees_and_limits() {
             overdraft_allowance: None,
             retained_profit: None,
             exchanges: Exchanges::default(),
-            balances: vec![ReportedBalance { account: "payer".into(), balance_minor }],
+            balances: vec![ReportedBalance {
+                account: "payer".into(),
+                balance_minor,
+            }],
             trial: Vec::new(),
         };
         report_trial_through(&mut input, date(2003, 7, 1));
@@ -232,7 +452,10 @@ fn recomputes_fees_and_limits() {
     };
     let valid = builder(8);
     let report = audit(&valid);
-    assert!(report.is_clean() && report.coverage.fees == 3, "{report:#?}");
+    assert!(
+        report.is_clean() && report.coverage.fees == 3,
+        "{report:#?}"
+    );
     assert!(audit(&builder(7)).counts.contains_key("conditions.fee"));
     let limits: [fn(&mut Conditions); 3] = [
         |conditions| conditions.balance_max_minor = Some(9_999),
@@ -250,15 +473,51 @@ fn recomputes_fees_and_limits() {
 fn with_debts() -> AuditInput {
     let mut builder = EntryBuilder(Vec::new());
     let payer = Some("payer");
-    builder.post(Kind::Deposit, (6, 1), [(None, "100101", -100), (payer, "201101", 100)]);
-    builder.post(Kind::Other, (6, 1), [(payer, "122102", -30), (None, "602101", 30)]);
-    builder.post(Kind::Other, (6, 2), [(payer, "201101", -30), (payer, "122102", 30)]);
-    builder.post(Kind::Transfer, (6, 20), [(payer, "201101", -70), (None, "300101", 70)]);
-    builder.post(Kind::Other, (6, 25), [(payer, "122102", -5), (payer, "201101", 5)]);
-    builder.post(Kind::Interest, (6, 25), [(payer, "201101", -5), (payer, "223101", 5)]);
-    builder.post(Kind::Deposit, (6, 30), [(None, "100101", -20), (payer, "201101", 20)]);
-    builder.post(Kind::Other, (6, 30), [(payer, "122102", -50), (None, "602101", 50)]);
-    builder.post(Kind::Other, (7, 1), [(payer, "201101", -20), (payer, "122102", 20)]);
+    builder.post(
+        Kind::Deposit,
+        (6, 1),
+        [(None, "100101", -100), (payer, "201101", 100)],
+    );
+    builder.post(
+        Kind::Other,
+        (6, 1),
+        [(payer, "122102", -30), (None, "602101", 30)],
+    );
+    builder.post(
+        Kind::Other,
+        (6, 2),
+        [(payer, "201101", -30), (payer, "122102", 30)],
+    );
+    builder.post(
+        Kind::Transfer,
+        (6, 20),
+        [(payer, "201101", -70), (None, "300101", 70)],
+    );
+    builder.post(
+        Kind::Other,
+        (6, 25),
+        [(payer, "122102", -5), (payer, "201101", 5)],
+    );
+    builder.post(
+        Kind::Interest,
+        (6, 25),
+        [(payer, "201101", -5), (payer, "223101", 5)],
+    );
+    builder.post(
+        Kind::Deposit,
+        (6, 30),
+        [(None, "100101", -20), (payer, "201101", 20)],
+    );
+    builder.post(
+        Kind::Other,
+        (6, 30),
+        [(payer, "122102", -50), (None, "602101", 50)],
+    );
+    builder.post(
+        Kind::Other,
+        (7, 1),
+        [(payer, "201101", -20), (payer, "122102", 20)],
+    );
     let mut input = AuditInput {
         closed_through: date(2003, 7, 1),
         accounts: vec![account("payer", date(2003, 6, 1), "201101", Product::Plain)],
@@ -290,7 +549,10 @@ fn with_debts() -> AuditInput {
         overdraft_allowance: None,
         retained_profit: None,
         exchanges: Exchanges::default(),
-        balances: vec![ReportedBalance { account: "payer".into(), balance_minor: 0 }],
+        balances: vec![ReportedBalance {
+            account: "payer".into(),
+            balance_minor: 0,
+        }],
         trial: Vec::new(),
     };
     report_trial_through(&mut input, date(2003, 7, 1));
@@ -300,45 +562,109 @@ fn with_debts() -> AuditInput {
 #[test]
 fn checks_receivable_causes_and_collection() {
     let clean = audit(&with_debts());
-    assert!(clean.is_clean() && clean.coverage.receivables == 3, "{clean:#?}");
+    assert!(
+        clean.is_clean() && clean.coverage.receivables == 3,
+        "{clean:#?}"
+    );
     let mutations: [Mutation; 9] = [
-        ("June was charged twice", |b| b.entries.extend_from_within(14..16), "receivable.fee"),
-        ("June was not charged", |b| drop(b.entries.drain(14..16)), "receivable.fee"),
-        ("opening cost more", |b| b.entries[2].credit_minor = -31, "receivable.fee"),
-        ("nothing was collected in July", |b| b.entries.truncate(16), "receivable.left"),
-        ("less was collected than there was", |b| b.entries[17].credit_minor = 19, "receivable.left"),
-        ("more was collected than was owed", |b| b.entries[5].credit_minor = 31, "receivable.taken"),
-        ("an overdraft pays", |b| b.entries[16].credit_minor = -21, "receivable.taken"),
-        ("money was given for nothing", |b| drop(b.entries.drain(10..12)), "receivable.reason"),
-        ("missing debtor", |b| b.entries[14].account = None, "receivable.no_account"),
+        (
+            "June was charged twice",
+            |b| b.entries.extend_from_within(14..16),
+            "receivable.fee",
+        ),
+        (
+            "June was not charged",
+            |b| drop(b.entries.drain(14..16)),
+            "receivable.fee",
+        ),
+        (
+            "opening cost more",
+            |b| b.entries[2].credit_minor = -31,
+            "receivable.fee",
+        ),
+        (
+            "nothing was collected in July",
+            |b| b.entries.truncate(16),
+            "receivable.left",
+        ),
+        (
+            "less was collected than there was",
+            |b| b.entries[17].credit_minor = 19,
+            "receivable.left",
+        ),
+        (
+            "more was collected than was owed",
+            |b| b.entries[5].credit_minor = 31,
+            "receivable.taken",
+        ),
+        (
+            "an overdraft pays",
+            |b| b.entries[16].credit_minor = -21,
+            "receivable.taken",
+        ),
+        (
+            "money was given for nothing",
+            |b| drop(b.entries.drain(10..12)),
+            "receivable.reason",
+        ),
+        (
+            "missing debtor",
+            |b| b.entries[14].account = None,
+            "receivable.no_account",
+        ),
     ];
     for (case, mutate, rule) in mutations {
         let mut input = with_debts();
         mutate(&mut input);
         let report = audit(&input);
-        assert!(report.counts.contains_key(rule), "{case}: {:?}", report.counts);
+        assert!(
+            report.counts.contains_key(rule),
+            "{case}: {:?}",
+            report.counts
+        );
     }
     // Collection from a blocked account may be incomplete.
     let mut blocked = with_debts();
-    blocked.receivables.as_mut().unwrap().restricted.insert("payer".into());
+    blocked
+        .receivables
+        .as_mut()
+        .unwrap()
+        .restricted
+        .insert("payer".into());
     blocked.entries.truncate(16);
     assert!(!audit(&blocked).counts.contains_key("receivable.left"));
     let mut free = with_debts();
     free.conditions.clear();
-    assert_eq!(audit(&free).counts["receivable.fee"], 2, "fees without conditions");
+    assert_eq!(
+        audit(&free).counts["receivable.fee"],
+        2,
+        "fees without conditions"
+    );
 }
 
 /// An unfunded account with the given charges. Expected fees: opening 30 fen, June 50, July 60.
 fn with_unpaid_fees(fees: &[((i8, i8), i64)]) -> AuditInput {
     let mut builder = EntryBuilder(Vec::new());
     for (day, minor) in fees {
-        builder.post(Kind::Other, *day, [(Some("payer"), "122102", -minor), (None, "602101", *minor)]);
+        builder.post(
+            Kind::Other,
+            *day,
+            [(Some("payer"), "122102", -minor), (None, "602101", *minor)],
+        );
     }
     let mut input = with_debts();
-    let dearer = Conditions { from: date(2003, 7, 1), month_minor: 60, ..input.conditions[0].clone() };
+    let dearer = Conditions {
+        from: date(2003, 7, 1),
+        month_minor: 60,
+        ..input.conditions[0].clone()
+    };
     input.conditions.push(dearer);
     input.receivables.as_mut().unwrap().income_complete = false;
-    input = AuditInput { closed_through: date(2003, 8, 1), entries: builder.0, ..input };
+    input = AuditInput {
+        closed_through: date(2003, 8, 1),
+        entries: builder.0,
+        ..input
+    };
     report_trial_through(&mut input, date(2003, 8, 1));
     input
 }
@@ -347,7 +673,10 @@ fn with_unpaid_fees(fees: &[((i8, i8), i64)]) -> AuditInput {
 fn checks_scheduled_fees() {
     let (opening, june, july) = (((6, 1), 30), ((6, 30), 50), ((7, 31), 60));
     let valid = audit(&with_unpaid_fees(&[opening, june, july]));
-    assert!(valid.is_clean() && valid.coverage.receivables == 3, "{valid:#?}");
+    assert!(
+        valid.is_clean() && valid.coverage.receivables == 3,
+        "{valid:#?}"
+    );
     for (fees, day, actual, expected) in [
         (&[june, july][..], "2003-06-01", 0, 30),
         (&[opening, july], "2003-06-30", 0, 50),
@@ -357,7 +686,8 @@ fn checks_scheduled_fees() {
     ] {
         let findings = audit(&with_unpaid_fees(fees)).findings;
         let records: Vec<String> = findings.iter().map(ToString::to_string).collect();
-        let message = format!("receivable.fee at payer on {day}: found {actual}, expected {expected}");
+        let message =
+            format!("receivable.fee at payer on {day}: found {actual}, expected {expected}");
         assert_eq!(records, [message]);
     }
 }
@@ -367,16 +697,29 @@ fn dormant_account_pays_no_monthly_fee() {
     let (opening, june, july) = (((6, 1), 30), ((6, 30), 50), ((7, 31), 60));
     let findings = |fees: &[((i8, i8), i64)], from, until| {
         let mut input = with_unpaid_fees(fees);
-        let dormant = DormancyPeriod { account: "payer".into(), from, until };
+        let dormant = DormancyPeriod {
+            account: "payer".into(),
+            from,
+            until,
+        };
         input.receivables.as_mut().unwrap().dormant.push(dormant);
         audit(&input).findings.len()
     };
     let (before, last) = (date(2003, 6, 29), date(2003, 6, 30));
     assert_eq!(findings(&[opening], before, None), 0);
     assert_eq!(findings(&[opening, june], before, None), 1);
-    assert_eq!(findings(&[opening, july], before, Some(date(2003, 7, 1))), 0);
+    assert_eq!(
+        findings(&[opening, july], before, Some(date(2003, 7, 1))),
+        0
+    );
     // Dormancy starts on 30 June, so both charging and not charging are valid.
-    assert_eq!((findings(&[opening], last, None), findings(&[opening, june], last, None)), (0, 0));
+    assert_eq!(
+        (
+            findings(&[opening], last, None),
+            findings(&[opening, june], last, None)
+        ),
+        (0, 0)
+    );
     assert_eq!(findings(&[opening, ((6, 30), 51)], last, None), 1);
 }
 
@@ -394,15 +737,29 @@ fn unknown_terms_skip_only_their_codes() {
     let drawn: Vec<Entry> = input.entries[8..10].iter().map(of_other).collect();
     input.entries.extend(drawn);
     let codes = ["113201", "113202", "130401"].map(Into::into).to_vec();
-    let unknown = account("other", date(2003, 6, 10), "130301", Product::UnknownTerms(codes));
-    input.accounts.push(Account { limit_minor: -100_000, ..unknown });
-    input.balances.push(ReportedBalance { account: "other".into(), balance_minor: -100_000 });
+    let unknown = account(
+        "other",
+        date(2003, 6, 10),
+        "130301",
+        Product::UnknownTerms(codes),
+    );
+    input.accounts.push(Account {
+        limit_minor: -100_000,
+        ..unknown
+    });
+    input.balances.push(ReportedBalance {
+        account: "other".into(),
+        balance_minor: -100_000,
+    });
     report_trial(&mut input);
     let report = audit(&input);
     assert!(report.is_clean(), "{:#?}", report.findings);
     inflate(&mut input, "p14");
     report_trial(&mut input);
-    assert_eq!(audit(&input).counts.into_iter().collect::<Vec<_>>(), [("ledger.agreements".to_owned(), 1)]);
+    assert_eq!(
+        audit(&input).counts.into_iter().collect::<Vec<_>>(),
+        [("ledger.agreements".to_owned(), 1)]
+    );
 }
 
 /// The audit must terminate for any contract terms.
@@ -414,7 +771,11 @@ fn terminates_at_maximum_date() {
     input.accounts[1].opened = date(9999, 12, 1);
     loan(&mut input).every_months = u16::MAX;
     let report = audit(&input);
-    assert!(report.counts.contains_key("loan.agreement"), "{:#?}", report.findings);
+    assert!(
+        report.counts.contains_key("loan.agreement"),
+        "{:#?}",
+        report.findings
+    );
     loan(&mut input).every_months = 0;
     assert!(!audit(&input).is_clean());
 }
@@ -422,9 +783,23 @@ fn terminates_at_maximum_date() {
 #[test]
 fn caps_listed_findings() {
     let mut input = valid_input();
-    let orphan = Entry { account: Some("nobody".into()), number: 0, ..input.entries[0].clone() };
-    input.entries.extend((100..400).map(|number| Entry { number, ..orphan.clone() }));
+    let orphan = Entry {
+        account: Some("nobody".into()),
+        number: 0,
+        ..input.entries[0].clone()
+    };
+    input.entries.extend((100..400).map(|number| Entry {
+        number,
+        ..orphan.clone()
+    }));
     let report = audit(&input);
-    let records = report.findings.iter().filter(|finding| finding.rule == "entry.no_account").count();
-    assert_eq!((records, report.counts["entry.no_account"]), (FINDINGS_PER_RULE_MAX, 300));
+    let records = report
+        .findings
+        .iter()
+        .filter(|finding| finding.rule == "entry.no_account")
+        .count();
+    assert_eq!(
+        (records, report.counts["entry.no_account"]),
+        (FINDINGS_PER_RULE_MAX, 300)
+    );
 }

@@ -89,8 +89,12 @@ mod tests {
         for duty in Duty::ALL {
             let (maker, checker) = duty.roles();
             let alone = if checker.is_none() { role(maker) } else { "-" };
-            let row =
-                format!("| {} | {} | {alone} | {} |", duty.name(), role(maker), checker.map_or("-", role));
+            let row = format!(
+                "| {} | {} | {alone} | {} |",
+                duty.name(),
+                role(maker),
+                checker.map_or("-", role)
+            );
             assert_eq!(rows.next(), Some(row.as_str()));
             for maker in Role::ALL {
                 let decided = duty.decide(maker);
@@ -99,7 +103,10 @@ mod tests {
                     maker < duty.roles().0,
                     "{duty:?} {maker:?}"
                 );
-                assert_eq!(decided == Decision::Allowed, maker >= duty.roles().0 && checker.is_none());
+                assert_eq!(
+                    decided == Decision::Allowed,
+                    maker >= duty.roles().0 && checker.is_none()
+                );
             }
         }
         assert_eq!(rows.next(), Some(""), "every row has a duty");

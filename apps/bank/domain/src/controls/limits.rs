@@ -26,7 +26,12 @@ pub enum Role {
 
 impl Role {
     /// All roles, in ascending rank.
-    pub const ALL: [Self; 4] = [Self::Teller, Self::SeniorTeller, Self::BranchManager, Self::HeadOffice];
+    pub const ALL: [Self; 4] = [
+        Self::Teller,
+        Self::SeniorTeller,
+        Self::BranchManager,
+        Self::HeadOffice,
+    ];
 }
 
 /// Channel through which an instruction arrives.
@@ -185,7 +190,10 @@ impl Limits {
     /// Validates that rules are unique and become stricter with the amount.
     pub fn new(rules: Vec<Rule>) -> Result<Self, InvalidRule> {
         if rules.len() > RULES_MAX {
-            return Err(InvalidRule { rule: RULES_MAX, reason: "too many rules" });
+            return Err(InvalidRule {
+                rule: RULES_MAX,
+                reason: "too many rules",
+            });
         }
         for (n, rule) in rules.iter().enumerate() {
             let same = |other: &&Rule| key(other) == key(rule);
@@ -202,7 +210,12 @@ impl Limits {
     }
 
     /// Authorizes a request. `used_today_minor` is the maker's total without a checker under this rule today.
-    pub fn decide(&self, maker: &Officer, request: &LimitRequest, used_today_minor: i64) -> Decision {
+    pub fn decide(
+        &self,
+        maker: &Officer,
+        request: &LimitRequest,
+        used_today_minor: i64,
+    ) -> Decision {
         if maker.member != request.member {
             return Decision::Denied(MakerDenial::OtherMember);
         }
@@ -213,14 +226,20 @@ impl Limits {
         let Some(rule) = self.0.iter().find(|rule| key(rule) == requested) else {
             return Decision::Denied(MakerDenial::NoRule);
         };
-        let Some(tier) = rule.tiers.iter().find(|tier| request.amount.minor <= tier.up_to_minor) else {
+        let Some(tier) = rule
+            .tiers
+            .iter()
+            .find(|tier| request.amount.minor <= tier.up_to_minor)
+        else {
             return Decision::Denied(MakerDenial::AboveLimit);
         };
         if maker.role < tier.maker {
             return Decision::Denied(MakerDenial::RoleTooLow);
         }
         let today = used_today_minor.max(0).saturating_add(request.amount.minor);
-        if tier.exempt_role.is_some_and(|alone| maker.role >= alone) && today <= rule.exempt_daily_minor {
+        if tier.exempt_role.is_some_and(|alone| maker.role >= alone)
+            && today <= rule.exempt_daily_minor
+        {
             Decision::Allowed
         } else {
             // The checker must not rank below the maker.

@@ -33,7 +33,12 @@ pub enum Step {
 
 impl Step {
     /// All steps in order. The trial balance check follows them.
-    pub const ALL: [Self; 4] = [Self::Loans, Self::Deposits, Self::Receivables, Self::Dormancy];
+    pub const ALL: [Self; 4] = [
+        Self::Loans,
+        Self::Deposits,
+        Self::Receivables,
+        Self::Dormancy,
+    ];
 }
 
 /// A sequentially processed account range and its cursor.
@@ -144,7 +149,10 @@ pub enum DayError {
 impl UnitDay {
     /// Opens a unit's first business day.
     pub fn begin(open: Date) -> Self {
-        Self { open, closing: None }
+        Self {
+            open,
+            closing: None,
+        }
     }
 
     /// The current booking date.
@@ -154,7 +162,9 @@ impl UnitDay {
 
     /// The day being closed, on which end-of-day postings are booked.
     pub fn closing(&self) -> Option<Date> {
-        self.closing.as_ref().and_then(|_| self.open.yesterday().ok())
+        self.closing
+            .as_ref()
+            .and_then(|_| self.open.yesterday().ok())
     }
 
     /// The current phase.
@@ -162,8 +172,13 @@ impl UnitDay {
         match &self.closing {
             None => Phase::Open,
             Some(Closing { step: None, .. }) => Phase::TrialBalance,
-            Some(Closing { step: Some(step), ranges }) if ranges.is_empty() => Phase::Due(*step),
-            Some(Closing { step: Some(step), .. }) => Phase::Running(*step),
+            Some(Closing {
+                step: Some(step),
+                ranges,
+            }) if ranges.is_empty() => Phase::Due(*step),
+            Some(Closing {
+                step: Some(step), ..
+            }) => Phase::Running(*step),
         }
     }
 
@@ -173,11 +188,17 @@ impl UnitDay {
             return Err(DayError::StillClosing(day));
         }
         if self.open > today {
-            return Err(DayError::Ahead { open: self.open, today });
+            return Err(DayError::Ahead {
+                open: self.open,
+                today,
+            });
         }
         let day = self.open;
         self.open = day.tomorrow().map_err(|_| DayError::EndOfCalendar(day))?;
-        self.closing = Some(Closing { step: Step::ALL.first().copied(), ranges: Vec::new() });
+        self.closing = Some(Closing {
+            step: Step::ALL.first().copied(),
+            ranges: Vec::new(),
+        });
         Ok(day)
     }
 
@@ -193,7 +214,12 @@ impl UnitDay {
         }
         let afters = std::iter::once(None).chain(boundaries.iter().copied().map(Some));
         let throughs = boundaries.iter().copied().map(Some).chain([None]);
-        let range = |(after, through)| Range { after, through, cursor: None, done: false };
+        let range = |(after, through)| Range {
+            after,
+            through,
+            cursor: None,
+            done: false,
+        };
         closing.ranges = afters.zip(throughs).map(range).collect();
         Ok(())
     }
@@ -208,7 +234,13 @@ impl UnitDay {
         let (day, closing) = (self.closing()?, self.closing.as_ref()?);
         let (step, now) = (closing.step?, closing.ranges.get(range)?);
         let after = now.cursor.or(now.after);
-        (!now.done).then_some(SliceId { day, step, range, after, through: now.through })
+        (!now.done).then_some(SliceId {
+            day,
+            step,
+            range,
+            after,
+            through: now.through,
+        })
     }
 
     /// Advances the cursor. Persist it in the slice's transaction, and roll back on error.
@@ -229,7 +261,9 @@ impl UnitDay {
             }
         }
         if closing.ranges.iter().all(|range| range.done) {
-            closing.step = Step::ALL.into_iter().find(|step| Some(*step) > closing.step);
+            closing.step = Step::ALL
+                .into_iter()
+                .find(|step| Some(*step) > closing.step);
             closing.ranges.clear();
         }
         Ok(())
@@ -238,8 +272,10 @@ impl UnitDay {
     /// Closes and returns the day. Fails if the trial balance is unbalanced.
     pub fn close(&mut self, trial: &TrialBalance) -> Result<Date, DayError> {
         let phase = self.phase();
-        let day =
-            self.closing().filter(|_| phase == Phase::TrialBalance).ok_or(DayError::WrongPhase(phase))?;
+        let day = self
+            .closing()
+            .filter(|_| phase == Phase::TrialBalance)
+            .ok_or(DayError::WrongPhase(phase))?;
         let imbalances = trial.imbalances();
         if !imbalances.is_empty() {
             return Err(DayError::Unbalanced(imbalances));

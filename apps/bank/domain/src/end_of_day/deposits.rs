@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use crate::account_number::AccountNumber;
 use crate::end_of_day::overdrafts::Overdraft;
 use crate::end_of_day::posting::{
-    AccountRef, AccrualKind, AccrualTotals, INTRADAY_PART, Leg, Line, Posting, PostingKey, PostingKind,
-    PostingRules,
+    AccountRef, AccrualKind, AccrualTotals, INTRADAY_PART, Leg, Line, Posting, PostingKey,
+    PostingKind, PostingRules,
 };
 use crate::end_of_day::{ACCOUNTS_PER_SLICE_MAX, ProcessingError, SliceError, for_account};
 use crate::general_ledger::Event;
@@ -16,7 +16,9 @@ use crate::rules::calendar::tomorrow;
 use crate::rules::loan::classification::RiskTables;
 use crate::rules::replay::{Movement, replay};
 use crate::rules::terms::ResolvedRates;
-use crate::rules::{Accrual, Interest, InterestTerms, Opening, PostedRates, SettledInterest, Timeline};
+use crate::rules::{
+    Accrual, Interest, InterestTerms, Opening, PostedRates, SettledInterest, Timeline,
+};
 
 /// Persisted end-of-day state of a deposit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,9 +105,13 @@ pub fn accrue(
     }
     let mut slice = DepositSlice::default();
     let mut accruals = AccrualTotals::default();
-    let paid_on = tomorrow(day).map_err(ProcessingError::from).map_err(for_account(first))?;
+    let paid_on = tomorrow(day)
+        .map_err(ProcessingError::from)
+        .map_err(for_account(first))?;
     for row in due {
-        let outcome = row.process_day(day, posted, risk).map_err(for_account(row.account_ref.account))?;
+        let outcome = row
+            .process_day(day, posted, risk)
+            .map_err(for_account(row.account_ref.account))?;
         row.add_accruals(&outcome.state, &mut accruals);
         slice.postings.extend(
             row.settlement_postings(day, paid_on, outcome.settled, ledger)
@@ -113,7 +119,11 @@ pub fn accrue(
         );
         slice.states.push((row.account_ref.account, outcome.state));
     }
-    slice.postings.extend(accruals.postings(ledger, day, first).map_err(for_account(first))?);
+    slice.postings.extend(
+        accruals
+            .postings(ledger, day, first)
+            .map_err(for_account(first))?,
+    );
     Ok(slice)
 }
 
@@ -128,15 +138,25 @@ pub fn close(
     ledger: PostingRules<'_>,
 ) -> Result<DepositSlice, SliceError> {
     let account = row.account_ref.account;
-    let closed = row.settle_closure(on, posted).map_err(for_account(account))?;
+    let closed = row
+        .settle_closure(on, posted)
+        .map_err(for_account(account))?;
     let mut accruals = AccrualTotals::default();
     row.add_accruals(&closed.state, &mut accruals);
-    let mut postings = accruals.postings(ledger, on, account).map_err(for_account(account))?;
-    postings.extend(row.settlement_postings(on, on, closed.settled, ledger).map_err(for_account(account))?);
+    let mut postings = accruals
+        .postings(ledger, on, account)
+        .map_err(for_account(account))?;
+    postings.extend(
+        row.settlement_postings(on, on, closed.settled, ledger)
+            .map_err(for_account(account))?,
+    );
     for posting in &mut postings {
         posting.key.part += INTRADAY_PART;
     }
-    Ok(DepositSlice { states: vec![(account, closed.state)], postings })
+    Ok(DepositSlice {
+        states: vec![(account, closed.state)],
+        postings,
+    })
 }
 
 /// Result of processing one deposit for one day.
@@ -149,11 +169,15 @@ struct DayOutcome {
 impl DepositRow<'_> {
     /// First unprocessed day.
     fn until(&self) -> Date {
-        self.state.as_ref().map_or(self.opening.on, |state| state.accrual.until())
+        self.state
+            .as_ref()
+            .map_or(self.opening.on, |state| state.accrual.until())
     }
 
     fn settled_before(&self) -> Totals {
-        self.state.as_ref().map_or(Totals::default(), |state| state.settled)
+        self.state
+            .as_ref()
+            .map_or(Totals::default(), |state| state.settled)
     }
 
     /// Returns the accrual at the start of `day`. Fails if earlier days are unprocessed.
@@ -163,7 +187,10 @@ impl DepositRow<'_> {
             return Err(ProcessingError::UnprocessedDays { until });
         }
         let start = || Accrual::open(self.opening, self.currency);
-        Ok(self.state.as_ref().map_or_else(start, |state| state.accrual.clone()))
+        Ok(self
+            .state
+            .as_ref()
+            .map_or_else(start, |state| state.accrual.clone()))
     }
 
     fn overdraft(&self) -> Option<&Overdraft> {
@@ -173,13 +200,28 @@ impl DepositRow<'_> {
     /// Adds the changes in accrued interest and in the loss allowance.
     fn add_accruals(&self, state: &DepositState, accruals: &mut AccrualTotals) {
         let booked = |state: &DepositState| {
-            let allowance = state.overdraft.as_ref().map_or(0, |overdraft| overdraft.allowance_minor);
+            let allowance = state
+                .overdraft
+                .as_ref()
+                .map_or(0, |overdraft| overdraft.allowance_minor);
             [state.booked_minor, state.booked_overdraft_minor, allowance]
         };
-        let before = self.state.as_ref().map_or([self.opening.carried_minor, 0, 0], booked);
-        let kinds = [AccrualKind::DepositInterest, AccrualKind::OverdraftInterest, AccrualKind::Allowance];
+        let before = self
+            .state
+            .as_ref()
+            .map_or([self.opening.carried_minor, 0, 0], booked);
+        let kinds = [
+            AccrualKind::DepositInterest,
+            AccrualKind::OverdraftInterest,
+            AccrualKind::Allowance,
+        ];
         for ((kind, now), before) in kinds.into_iter().zip(booked(state)).zip(before) {
-            accruals.add(kind, &self.account_ref, self.currency, now.saturating_sub(before));
+            accruals.add(
+                kind,
+                &self.account_ref,
+                self.currency,
+                now.saturating_sub(before),
+            );
         }
     }
 
@@ -190,7 +232,8 @@ impl DepositRow<'_> {
         risk: &RiskTables,
     ) -> Result<DayOutcome, ProcessingError> {
         let mut outcome = self.accrue_day(day, posted)?;
-        outcome.state.overdraft = Overdraft::assess(day, self.balance_minor, self.overdraft(), risk)?;
+        outcome.state.overdraft =
+            Overdraft::assess(day, self.balance_minor, self.overdraft(), risk)?;
         Ok(outcome)
     }
 
@@ -201,7 +244,11 @@ impl DepositRow<'_> {
             return self.outcome(day, accrual, settled, &resolved);
         }
         let mut accrual = self.accrual_at(day)?;
-        accrual.advance(tomorrow(day)?, Money::new(self.balance_minor, self.currency), &resolved)?;
+        accrual.advance(
+            tomorrow(day)?,
+            Money::new(self.balance_minor, self.currency),
+            &resolved,
+        )?;
         let mut settled = self.settled_before();
         if self.terms.settlement.next(day)? == Some(day) {
             settled = settled.plus(&accrual.settle(day, &resolved)?)?;
@@ -209,16 +256,31 @@ impl DepositRow<'_> {
         self.outcome(day, accrual, settled, &resolved)
     }
 
-    fn settle_closure(&self, on: Date, posted: &PostedRates) -> Result<DayOutcome, ProcessingError> {
+    fn settle_closure(
+        &self,
+        on: Date,
+        posted: &PostedRates,
+    ) -> Result<DayOutcome, ProcessingError> {
         let resolved = self.terms.resolve_rates(posted, self.opening, on, on)?;
         let (mut accrual, settled) = match &self.history {
             // Movements value-dated on or after the closure earn no interest.
             Some(history) => {
-                let last = history.movements.iter().filter(|movement| movement.value_date >= on);
-                let last: i64 = last.map(|movement| movement.minor).fold(0, i64::saturating_add);
-                let balance_minor =
-                    self.balance_minor.checked_sub(last).ok_or(ProcessingError::OutOfRange)?;
-                Self { balance_minor, ..self.clone() }.recompute(on, history, posted)?
+                let last = history
+                    .movements
+                    .iter()
+                    .filter(|movement| movement.value_date >= on);
+                let last: i64 = last
+                    .map(|movement| movement.minor)
+                    .fold(0, i64::saturating_add);
+                let balance_minor = self
+                    .balance_minor
+                    .checked_sub(last)
+                    .ok_or(ProcessingError::OutOfRange)?;
+                Self {
+                    balance_minor,
+                    ..self.clone()
+                }
+                .recompute(on, history, posted)?
             }
             None => (self.accrual_at(on)?, self.settled_before()),
         };
@@ -235,12 +297,20 @@ impl DepositRow<'_> {
         resolved: &ResolvedRates<'_>,
     ) -> Result<DayOutcome, ProcessingError> {
         let booked = |settled: i64, accrued: Interest| -> Result<i64, ProcessingError> {
-            settled.checked_add(accrued.rounded()?).ok_or(ProcessingError::OutOfRange)
+            settled
+                .checked_add(accrued.rounded()?)
+                .ok_or(ProcessingError::OutOfRange)
         };
         let booked_minor = booked(settled.interest_minor, accrual.value(day, resolved)?)?;
         let booked_overdraft_minor = booked(settled.overdraft_minor, accrual.overdraft())?;
         Ok(DayOutcome {
-            state: DepositState { accrual, settled, booked_minor, booked_overdraft_minor, overdraft: None },
+            state: DepositState {
+                accrual,
+                settled,
+                booked_minor,
+                booked_overdraft_minor,
+                overdraft: None,
+            },
             settled: settled.less(self.settled_before())?,
         })
     }
@@ -253,16 +323,29 @@ impl DepositRow<'_> {
         posted: &PostedRates,
     ) -> Result<(Accrual, Totals), ProcessingError> {
         let before = self.settled_before();
-        let replayed =
-            replay(&history.movements, self.opening, self.currency, until, &history.terms, posted)?;
+        let replayed = replay(
+            &history.movements,
+            self.opening,
+            self.currency,
+            until,
+            &history.terms,
+            posted,
+        )?;
         let mut settled = Totals::default();
         for one in &replayed.settled {
             settled = settled.plus(one)?;
         }
         // The replayed balance includes all capitalized interest; the account only has what was settled so
         // far.
-        let adjustment = if self.terms.compounds { settled.less(before)?.net()? } else { 0 };
-        let expected = self.balance_minor.checked_add(adjustment).ok_or(ProcessingError::OutOfRange)?;
+        let adjustment = if self.terms.compounds {
+            settled.less(before)?.net()?
+        } else {
+            0
+        };
+        let expected = self
+            .balance_minor
+            .checked_add(adjustment)
+            .ok_or(ProcessingError::OutOfRange)?;
         if replayed.balance.minor != expected {
             let movements_minor = replayed.balance.minor.saturating_sub(adjustment);
             return Err(ProcessingError::BalanceMismatch {
@@ -293,15 +376,31 @@ impl DepositRow<'_> {
         let mut postings = Vec::new();
         let mut post = |kind, part, lines: Vec<Line>| {
             if !lines.is_empty() {
-                let key = PostingKey { day, kind, account: self.account_ref.account, part };
-                postings.push(Posting { key, booked_on: paid_on, value_on: paid_on, text: None, lines });
+                let key = PostingKey {
+                    day,
+                    kind,
+                    account: self.account_ref.account,
+                    part,
+                };
+                postings.push(Posting {
+                    key,
+                    booked_on: paid_on,
+                    value_on: paid_on,
+                    text: None,
+                    lines,
+                });
             }
         };
         let (interest, tax) = (money(settled.interest_minor), money(settled.tax_minor));
-        let paid =
-            ledger.lines(Event::DepositInterestSettled, Leg::of(&self.account_ref), Leg::of(to), interest)?;
+        let paid = ledger.lines(
+            Event::DepositInterestSettled,
+            Leg::of(&self.account_ref),
+            Leg::of(to),
+            interest,
+        )?;
         post(PostingKind::Interest, 0, paid);
-        let mut withheld = ledger.lines(Event::InterestTaxWithheld, Leg::of(to), Leg::of(to), tax)?;
+        let mut withheld =
+            ledger.lines(Event::InterestTaxWithheld, Leg::of(to), Leg::of(to), tax)?;
         // Debit the payout account but attribute the tax to this account.
         if let Some(line) = withheld.get_mut(1) {
             line.account = Some(self.account_ref.account);
@@ -318,7 +417,11 @@ impl DepositRow<'_> {
 }
 
 impl Totals {
-    fn combine(self, other: Self, operation: fn(i64, i64) -> Option<i64>) -> Result<Self, ProcessingError> {
+    fn combine(
+        self,
+        other: Self,
+        operation: fn(i64, i64) -> Option<i64>,
+    ) -> Result<Self, ProcessingError> {
         let apply = |left, right| operation(left, right).ok_or(ProcessingError::OutOfRange);
         Ok(Self {
             interest_minor: apply(self.interest_minor, other.interest_minor)?,
@@ -328,9 +431,17 @@ impl Totals {
     }
 
     fn plus(self, settled: &SettledInterest) -> Result<Self, ProcessingError> {
-        let SettledInterest { interest, tax, overdraft, .. } = settled;
-        let other =
-            Self { interest_minor: interest.minor, tax_minor: tax.minor, overdraft_minor: overdraft.minor };
+        let SettledInterest {
+            interest,
+            tax,
+            overdraft,
+            ..
+        } = settled;
+        let other = Self {
+            interest_minor: interest.minor,
+            tax_minor: tax.minor,
+            overdraft_minor: overdraft.minor,
+        };
         self.combine(other, i64::checked_add)
     }
 

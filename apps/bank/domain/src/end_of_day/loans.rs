@@ -31,7 +31,8 @@ pub use replay::{Repayment, ReplayedLoan};
 pub use state::{InstalmentState, LoanState, PostedTotals, PrepaymentAmounts, RevolvingBalance};
 
 use crate::end_of_day::posting::{
-    AccountRef, AccrualKind, AccrualTotals, Leg, Line, Posting, PostingKey, PostingKind, PostingRules,
+    AccountRef, AccrualKind, AccrualTotals, Leg, Line, Posting, PostingKey, PostingKind,
+    PostingRules,
 };
 use crate::end_of_day::{ACCOUNTS_PER_SLICE_MAX, ProcessingError, SliceError, for_account};
 
@@ -83,7 +84,9 @@ pub fn close_day(
 ) -> Result<LoanSlice, SliceError> {
     let mut due = rows.iter().filter(|row| row.state.until <= day).peekable();
     // The first unprocessed loan is unique to this slice, so it keys the aggregated postings.
-    let Some(first) = due.peek().map(|row| row.account_ref.account) else { return Ok(LoanSlice::default()) };
+    let Some(first) = due.peek().map(|row| row.account_ref.account) else {
+        return Ok(LoanSlice::default());
+    };
     if rows.len() > ACCOUNTS_PER_SLICE_MAX {
         return Err(for_account(first)(ProcessingError::SliceTooLarge));
     }
@@ -96,7 +99,11 @@ pub fn close_day(
         slice.states.push((row.account_ref.account, state));
         slice.postings.extend(repayment);
     }
-    slice.postings.extend(accruals.postings(ledger, day, first).map_err(for_account(first))?);
+    slice.postings.extend(
+        accruals
+            .postings(ledger, day, first)
+            .map_err(for_account(first))?,
+    );
     Ok(slice)
 }
 
@@ -109,7 +116,11 @@ impl LoanRow {
         ledger: PostingRules<'_>,
         accruals: &mut AccrualTotals,
     ) -> Result<(LoanState, Option<Posting>), ProcessingError> {
-        let LoanParameters { risk, holidays, rates: posted } = reference;
+        let LoanParameters {
+            risk,
+            holidays,
+            rates: posted,
+        } = reference;
         let mut state = self.state.clone();
         let agreement = self.agreement.on(day, posted)?;
         state.begin_day(&agreement, day)?;
@@ -121,9 +132,21 @@ impl LoanRow {
         state.assess(&agreement, day, risk, posted)?;
         state.adjust_due_dates(&agreement, holidays)?;
         for (accrual, now, before) in [
-            (AccrualKind::LoanInterest, state.booked.interest_minor, before.interest_minor),
-            (AccrualKind::Penalty, state.booked.penalty_minor, before.penalty_minor),
-            (AccrualKind::Allowance, state.booked.provision_minor, before.provision_minor),
+            (
+                AccrualKind::LoanInterest,
+                state.booked.interest_minor,
+                before.interest_minor,
+            ),
+            (
+                AccrualKind::Penalty,
+                state.booked.penalty_minor,
+                before.penalty_minor,
+            ),
+            (
+                AccrualKind::Allowance,
+                state.booked.provision_minor,
+                before.provision_minor,
+            ),
         ] {
             let change = now.checked_sub(before).ok_or(ProcessingError::OutOfRange)?;
             accruals.add(accrual, &self.account_ref, self.currency, change);
@@ -138,8 +161,13 @@ impl LoanRow {
         available: &mut BTreeMap<AccountNumber, i64>,
         ledger: PostingRules<'_>,
     ) -> Result<Option<Posting>, ProcessingError> {
-        let Some(source) = &self.repaid_from else { return Ok(None) };
-        let Some(balance) = available.get_mut(&source.account).filter(|minor| **minor > 0) else {
+        let Some(source) = &self.repaid_from else {
+            return Ok(None);
+        };
+        let Some(balance) = available
+            .get_mut(&source.account)
+            .filter(|minor| **minor > 0)
+        else {
             return Ok(None);
         };
         let allocation = state.pay(&self.agreement, day, *balance)?;
@@ -148,21 +176,48 @@ impl LoanRow {
         }
         *balance = allocation.unallocated_minor;
         let lines = self.repayment(source, &allocation.paid, ledger)?;
-        let key =
-            PostingKey { day, kind: PostingKind::Repayment, account: self.account_ref.account, part: 0 };
-        Ok(Some(Posting { key, booked_on: day, value_on: day, text: None, lines }))
+        let key = PostingKey {
+            day,
+            kind: PostingKind::Repayment,
+            account: self.account_ref.account,
+            part: 0,
+        };
+        Ok(Some(Posting {
+            key,
+            booked_on: day,
+            value_on: day,
+            text: None,
+            lines,
+        }))
     }
 
     /// Builds write-off postings on the open day: reverses unpaid interest income, raises the allowance to
     /// the outstanding principal, and charges the principal against it.
-    pub fn write_off(&self, on: Date, ledger: PostingRules<'_>) -> Result<Vec<Posting>, ProcessingError> {
+    pub fn write_off(
+        &self,
+        on: Date,
+        ledger: PostingRules<'_>,
+    ) -> Result<Vec<Posting>, ProcessingError> {
         let outstanding = self.state.outstanding_minor()?;
         let mut postings = self.final_accruals(on, outstanding, ledger)?;
-        let (own, amount) = (Leg::of(&self.account_ref), Money::new(outstanding, self.currency));
+        let (own, amount) = (
+            Leg::of(&self.account_ref),
+            Money::new(outstanding, self.currency),
+        );
         let lines = ledger.lines(Event::LoanWrittenOff, own, own, amount)?;
-        let key =
-            PostingKey { day: on, kind: PostingKind::WriteOff, account: self.account_ref.account, part: 0 };
-        postings.push(Posting { key, booked_on: on, value_on: on, text: None, lines });
+        let key = PostingKey {
+            day: on,
+            kind: PostingKind::WriteOff,
+            account: self.account_ref.account,
+            part: 0,
+        };
+        postings.push(Posting {
+            key,
+            booked_on: on,
+            value_on: on,
+            text: None,
+            lines,
+        });
         Ok(postings)
     }
 
@@ -174,16 +229,31 @@ impl LoanRow {
         ledger: PostingRules<'_>,
     ) -> Result<Vec<Posting>, ProcessingError> {
         if self.state.until != on {
-            return Err(ProcessingError::UnprocessedDays { until: self.state.until });
+            return Err(ProcessingError::UnprocessedDays {
+                until: self.state.until,
+            });
         }
         let mut interest_paid = self.state.dues.iter().map(|due| due.interest_paid_minor);
-        let interest_paid =
-            interest_paid.try_fold(0_i64, i64::checked_add).ok_or(ProcessingError::OutOfRange)?;
+        let interest_paid = interest_paid
+            .try_fold(0_i64, i64::checked_add)
+            .ok_or(ProcessingError::OutOfRange)?;
         let mut accruals = AccrualTotals::default();
         for (accrual, now, before) in [
-            (AccrualKind::LoanInterest, interest_paid, self.state.booked.interest_minor),
-            (AccrualKind::Penalty, self.state.penalty_paid_minor, self.state.booked.penalty_minor),
-            (AccrualKind::Allowance, allowance_minor, self.state.booked.provision_minor),
+            (
+                AccrualKind::LoanInterest,
+                interest_paid,
+                self.state.booked.interest_minor,
+            ),
+            (
+                AccrualKind::Penalty,
+                self.state.penalty_paid_minor,
+                self.state.booked.penalty_minor,
+            ),
+            (
+                AccrualKind::Allowance,
+                allowance_minor,
+                self.state.booked.provision_minor,
+            ),
         ] {
             accruals.add(
                 accrual,
@@ -213,14 +283,26 @@ impl LoanRow {
         ledger: PostingRules<'_>,
     ) -> Result<Vec<Line>, ProcessingError> {
         let sum = |components: &[DebtComponent]| {
-            let minors = paid.iter().filter(|paid| components.contains(&paid.kind)).map(|paid| paid.minor);
+            let minors = paid
+                .iter()
+                .filter(|paid| components.contains(&paid.kind))
+                .map(|paid| paid.minor);
             minors.fold(0_i64, i64::saturating_add)
         };
         let mut lines = Vec::new();
         for (event, kinds) in [
-            (Event::PenaltyPaid, &[DebtComponent::Penalty, DebtComponent::Fee][..]),
-            (Event::LoanInterestPaid, &[DebtComponent::OverdueInterest, DebtComponent::Interest][..]),
-            (Event::LoanRepaid, &[DebtComponent::OverduePrincipal, DebtComponent::Principal][..]),
+            (
+                Event::PenaltyPaid,
+                &[DebtComponent::Penalty, DebtComponent::Fee][..],
+            ),
+            (
+                Event::LoanInterestPaid,
+                &[DebtComponent::OverdueInterest, DebtComponent::Interest][..],
+            ),
+            (
+                Event::LoanRepaid,
+                &[DebtComponent::OverduePrincipal, DebtComponent::Principal][..],
+            ),
         ] {
             let amount = Money::new(sum(kinds), self.currency);
             let leg = |account_ref| Leg {

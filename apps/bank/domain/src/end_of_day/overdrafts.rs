@@ -35,6 +35,10 @@ impl Overdraft {
         let class = risk.classes.overdraft(days_overdue(since, day));
         let owed_minor = balance_minor.checked_neg().ok_or(RuleError::OutOfRange)?;
         let allowance_minor = risk.provisions.provision(class, owed_minor)?;
-        Ok(Some(Self { since, class, allowance_minor }))
+        Ok(Some(Self {
+            since,
+            class,
+            allowance_minor,
+        }))
     }
 }

@@ -7,7 +7,9 @@ use jiff::civil::Date;
 
 use crate::account_number::AccountNumber;
 use crate::end_of_day::ProcessingError;
-use crate::general_ledger::{BookingEntity, Chart, Entry, Event, Mapping, ProductClass, Purpose, Side};
+use crate::general_ledger::{
+    BookingEntity, Chart, Entry, Event, Mapping, ProductClass, Purpose, Side,
+};
 use crate::money::{Currency, Money};
 
 /// Type of an end-of-day posting.
@@ -81,7 +83,14 @@ pub const INTRADAY_PART: u32 = 1 << 31;
 
 impl fmt::Display for PostingKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "end-of-day/{}/{}/{}/{}", self.day, self.kind.as_str(), self.account, self.part)
+        write!(
+            f,
+            "end-of-day/{}/{}/{}/{}",
+            self.day,
+            self.kind.as_str(),
+            self.account,
+            self.part
+        )
     }
 }
 
@@ -131,7 +140,11 @@ pub(crate) struct Leg<'a> {
 impl<'a> Leg<'a> {
     /// Creates a leg that uses the account's own product class.
     pub(crate) fn of(account_ref: &'a AccountRef) -> Self {
-        Self { account_ref, product: &account_ref.product, other: None }
+        Self {
+            account_ref,
+            product: &account_ref.product,
+            other: None,
+        }
     }
 }
 
@@ -161,24 +174,46 @@ impl PostingRules<'_> {
             return Err(ProcessingError::OtherMember);
         }
         let positive = if amount.minor < 0 {
-            amount.checked_neg().map_err(|_| ProcessingError::OutOfRange)?
+            amount
+                .checked_neg()
+                .map_err(|_| ProcessingError::OutOfRange)?
         } else {
             amount
         };
         let at = |leg: Leg<'_>| {
-            self.mapping.entries(event, &leg.account_ref.entity, leg.product, leg.other, positive)
+            self.mapping.entries(
+                event,
+                &leg.account_ref.entity,
+                leg.product,
+                leg.other,
+                positive,
+            )
         };
         let [left, _] = at(debit)?;
         let [_, right] = at(credit)?;
         let mut lines = vec![
-            Line { account: Some(debit.account_ref.account), entry: left },
-            Line { account: Some(credit.account_ref.account), entry: right },
+            Line {
+                account: Some(debit.account_ref.account),
+                entry: left,
+            },
+            Line {
+                account: Some(credit.account_ref.account),
+                entry: right,
+            },
         ];
         if from != to {
             let code = self.chart.for_purpose(Purpose::Interbranch);
             for (entity, side) in [(from, Side::Credit), (to, Side::Debit)] {
-                let entry = Entry { entity: entity.clone(), code, side, amount: positive };
-                lines.push(Line { account: None, entry });
+                let entry = Entry {
+                    entity: entity.clone(),
+                    code,
+                    side,
+                    amount: positive,
+                };
+                lines.push(Line {
+                    account: None,
+                    entry,
+                });
             }
         }
         if amount.minor < 0 {
@@ -211,7 +246,9 @@ impl AccrualKind {
     fn booked_as(self) -> (PostingKind, Event) {
         match self {
             Self::DepositInterest => (PostingKind::DepositAccrual, Event::DepositInterestAccrued),
-            Self::OverdraftInterest => (PostingKind::DepositAccrual, Event::OverdraftInterestAccrued),
+            Self::OverdraftInterest => {
+                (PostingKind::DepositAccrual, Event::OverdraftInterestAccrued)
+            }
             Self::LoanInterest => (PostingKind::LoanAccrual, Event::LoanInterestAccrued),
             Self::Penalty => (PostingKind::PenaltyAccrual, Event::PenaltyAccrued),
             Self::Allowance => (PostingKind::Provision, Event::LoanImpaired),
@@ -221,7 +258,9 @@ impl AccrualKind {
 
 /// Aggregates per-account accruals into general ledger totals.
 #[derive(Debug, Default)]
-pub(crate) struct AccrualTotals(BTreeMap<(AccrualKind, BookingEntity, ProductClass, Currency), i128>);
+pub(crate) struct AccrualTotals(
+    BTreeMap<(AccrualKind, BookingEntity, ProductClass, Currency), i128>,
+);
 
 impl AccrualTotals {
     pub(crate) fn add(
@@ -232,7 +271,12 @@ impl AccrualTotals {
         minor: i64,
     ) {
         if minor != 0 {
-            let key = (accrual, account_ref.entity.clone(), account_ref.product.clone(), currency);
+            let key = (
+                accrual,
+                account_ref.entity.clone(),
+                account_ref.product.clone(),
+                currency,
+            );
             *self.0.entry(key).or_default() += i128::from(minor);
         }
     }
@@ -246,17 +290,36 @@ impl AccrualTotals {
     ) -> Result<Vec<Posting>, ProcessingError> {
         let mut postings = Vec::new();
         for (part, ((accrual, entity, product, currency), minor)) in (0..).zip(self.0) {
-            let amount = Money::new(i64::try_from(minor).map_err(|_| ProcessingError::OutOfRange)?, currency);
+            let amount = Money::new(
+                i64::try_from(minor).map_err(|_| ProcessingError::OutOfRange)?,
+                currency,
+            );
             let (kind, event) = accrual.booked_as();
-            let account_ref = AccountRef { account: first, entity, product };
-            let mut lines = ledger.lines(event, Leg::of(&account_ref), Leg::of(&account_ref), amount)?;
+            let account_ref = AccountRef {
+                account: first,
+                entity,
+                product,
+            };
+            let mut lines =
+                ledger.lines(event, Leg::of(&account_ref), Leg::of(&account_ref), amount)?;
             // Aggregated lines have no customer account.
             for line in &mut lines {
                 line.account = None;
             }
             if !lines.is_empty() {
-                let key = PostingKey { day, kind, account: first, part };
-                postings.push(Posting { key, booked_on: day, value_on: day, text: None, lines });
+                let key = PostingKey {
+                    day,
+                    kind,
+                    account: first,
+                    part,
+                };
+                postings.push(Posting {
+                    key,
+                    booked_on: day,
+                    value_on: day,
+                    text: None,
+                    lines,
+                });
             }
         }
         Ok(postings)

@@ -60,7 +60,12 @@ impl Debtor {
                 let (amount, own) = (Money::new(minor, self.currency), Leg::of(&self.account_ref));
                 let kind = PostingKind::Collection;
                 postings.push(Posting {
-                    key: PostingKey { day: run.day, kind, account: self.account_ref.account, part },
+                    key: PostingKey {
+                        day: run.day,
+                        kind,
+                        account: self.account_ref.account,
+                        part,
+                    },
                     booked_on: run.booked_on,
                     value_on: run.booked_on,
                     text: Some(format!("owed since {}: {}", item.since, item.text)),
@@ -101,7 +106,14 @@ pub fn opening_fee(
     fee: Money,
     ledger: PostingRules<'_>,
 ) -> Result<Option<Posting>, ProcessingError> {
-    fee_receivable(day, PostingKind::OpeningFee, account_ref, fee, "fee for opening".to_owned(), ledger)
+    fee_receivable(
+        day,
+        PostingKind::OpeningFee,
+        account_ref,
+        fee,
+        "fee for opening".to_owned(),
+        ledger,
+    )
 }
 
 /// Posts a fee as a receivable.
@@ -113,8 +125,24 @@ fn fee_receivable(
     text: String,
     ledger: PostingRules<'_>,
 ) -> Result<Option<Posting>, ProcessingError> {
-    let lines = ledger.lines(GlEvent::FeeDue, Leg::of(account_ref), Leg::of(account_ref), fee)?;
-    let key = PostingKey { day, kind, account: account_ref.account, part: 0 };
-    let posting = Posting { key, booked_on: day, value_on: day, text: Some(text), lines };
+    let lines = ledger.lines(
+        GlEvent::FeeDue,
+        Leg::of(account_ref),
+        Leg::of(account_ref),
+        fee,
+    )?;
+    let key = PostingKey {
+        day,
+        kind,
+        account: account_ref.account,
+        part: 0,
+    };
+    let posting = Posting {
+        key,
+        booked_on: day,
+        value_on: day,
+        text: Some(text),
+        lines,
+    };
     Ok((!posting.lines.is_empty()).then_some(posting))
 }

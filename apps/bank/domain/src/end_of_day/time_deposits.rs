@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::account_number::AccountNumber;
 use crate::end_of_day::posting::{
-    AccountRef, AccrualKind, AccrualTotals, INTRADAY_PART, Leg, Line, Posting, PostingKey, PostingKind,
-    PostingRules,
+    AccountRef, AccrualKind, AccrualTotals, INTRADAY_PART, Leg, Line, Posting, PostingKey,
+    PostingKind, PostingRules,
 };
 use crate::end_of_day::{ACCOUNTS_PER_SLICE_MAX, ProcessingError, SliceError, for_account};
 use crate::general_ledger::Event;
@@ -103,8 +103,15 @@ pub fn accrue(
     let mut slice = TimeSlice::default();
     let mut accruals = AccrualTotals::default();
     for deposit in deposits {
-        let accrual = deposit.daily_accrual(day, posted).map_err(for_account(deposit.account_ref.account))?;
-        accruals.add(AccrualKind::DepositInterest, &deposit.account_ref, deposit.holding.currency(), accrual);
+        let accrual = deposit
+            .daily_accrual(day, posted)
+            .map_err(for_account(deposit.account_ref.account))?;
+        accruals.add(
+            AccrualKind::DepositInterest,
+            &deposit.account_ref,
+            deposit.holding.currency(),
+            accrual,
+        );
         if let Some((next, postings)) = deposit
             .process_maturity(day, (posted, holidays), ledger)
             .map_err(for_account(deposit.account_ref.account))?
@@ -113,7 +120,11 @@ pub fn accrue(
             slice.postings.extend(postings);
         }
     }
-    slice.postings.extend(accruals.postings(ledger, day, first).map_err(for_account(first))?);
+    slice.postings.extend(
+        accruals
+            .postings(ledger, day, first)
+            .map_err(for_account(first))?,
+    );
     Ok(slice)
 }
 
@@ -134,10 +145,16 @@ impl Holding {
     #[must_use]
     pub fn on(&self, day: Date) -> Self {
         match self {
-            Self::Notice { deposit, notice: Some(notice) } if notice.withdraws < day => {
+            Self::Notice {
+                deposit,
+                notice: Some(notice),
+            } if notice.withdraws < day => {
                 let mut deposit = deposit.clone();
                 deposit.lapsed.push(*notice);
-                Self::Notice { deposit, notice: None }
+                Self::Notice {
+                    deposit,
+                    notice: None,
+                }
             }
             _ => self.clone(),
         }
@@ -169,7 +186,11 @@ fn accrued(
         }
         (
             Holding::Notice { deposit, .. },
-            ProductKind::NoticeDeposit { notice: terms, rate, current_rate },
+            ProductKind::NoticeDeposit {
+                notice: terms,
+                rate,
+                current_rate,
+            },
         ) => {
             if next <= deposit.opened {
                 return Ok(0);
@@ -179,8 +200,15 @@ fn accrued(
                 .checked_sub(i64::from(terms.notice_days).days())
                 .map_err(|_| ProcessingError::OutOfRange)?;
             let minor = deposit.principal.minor;
-            let notice = Notice { given, withdraws: next, minor };
-            let rates = NoticeRates { notice: rate.on(day, posted)?, current: current_rate.on(day, posted)? };
+            let notice = Notice {
+                given,
+                withdraws: next,
+                minor,
+            };
+            let rates = NoticeRates {
+                notice: rate.on(day, posted)?,
+                current: current_rate.on(day, posted)?,
+            };
             let (earned, _) = deposit.withdraw(terms, minor, next, Some(&notice), rates)?;
             Ok(earned.interest_minor()?)
         }
@@ -196,12 +224,18 @@ impl TimeDeposit<'_> {
         day: Date,
         posted: &PostedRates,
     ) -> Result<i64, ProcessingError> {
-        accrued(holding, self.kind_before, day.yesterday().map_err(|_| ProcessingError::OutOfRange)?, posted)
+        accrued(
+            holding,
+            self.kind_before,
+            day.yesterday().map_err(|_| ProcessingError::OutOfRange)?,
+            posted,
+        )
     }
 
     fn daily_accrual(&self, day: Date, posted: &PostedRates) -> Result<i64, ProcessingError> {
         let now = accrued(&self.holding, self.kind, day, posted)?;
-        now.checked_sub(self.accrued_before(&self.holding, day, posted)?).ok_or(ProcessingError::OutOfRange)
+        now.checked_sub(self.accrued_before(&self.holding, day, posted)?)
+            .ok_or(ProcessingError::OutOfRange)
     }
 
     /// Returns the term with its adjusted maturity if either maturity date is reached by `on`. `kind` holds
@@ -212,7 +246,9 @@ impl TimeDeposit<'_> {
         on: Date,
         holidays: &BusinessDays,
     ) -> Result<Option<FixedDeposit>, ProcessingError> {
-        let Holding::FixedTerm { deposit, .. } = &self.holding else { return Ok(None) };
+        let Holding::FixedTerm { deposit, .. } = &self.holding else {
+            return Ok(None);
+        };
         let ProductKind::FixedTerm { business_days, .. } = kind else {
             return Err(ProcessingError::ProductMismatch);
         };
@@ -223,7 +259,11 @@ impl TimeDeposit<'_> {
 
     /// True if end of day has yet to process this maturity. Intraday changes must wait, or they would be
     /// overwritten.
-    pub fn is_maturity_pending(&self, on: Date, holidays: &BusinessDays) -> Result<bool, ProcessingError> {
+    pub fn is_maturity_pending(
+        &self,
+        on: Date,
+        holidays: &BusinessDays,
+    ) -> Result<bool, ProcessingError> {
         Ok(self.due(self.kind_before, on, holidays)?.is_some())
     }
 
@@ -235,29 +275,57 @@ impl TimeDeposit<'_> {
         ledger: PostingRules<'_>,
     ) -> Result<Option<MaturityOutcome>, ProcessingError> {
         let on = tomorrow(day)?;
-        let Some(deposit) = self.due(self.kind, on, holidays)? else { return Ok(None) };
+        let Some(deposit) = self.due(self.kind, on, holidays)? else {
+            return Ok(None);
+        };
         let (Holding::FixedTerm { renews, .. }, ProductKind::FixedTerm { rates, tax, .. }) =
             (&self.holding, self.kind)
         else {
             return Err(ProcessingError::ProductMismatch);
         };
         if deposit.maturity()? > on {
-            return Ok(Some((Some(Holding::FixedTerm { deposit, renews: *renews }), Vec::new())));
+            return Ok(Some((
+                Some(Holding::FixedTerm {
+                    deposit,
+                    renews: *renews,
+                }),
+                Vec::new(),
+            )));
         }
         // Override any previously adjusted maturity date.
-        let deposit = FixedDeposit { ends: Some(on), ..deposit };
+        let deposit = FixedDeposit {
+            ends: Some(on),
+            ..deposit
+        };
         let interest_minor = deposit.accrued(on)?.rounded()?;
         let tax_minor = withholding_tax(interest_minor, tax.as_ref(), on, posted)?;
-        let payout = Payout { key_day: day, on, part: 0, interest_minor, tax_minor };
+        let payout = Payout {
+            key_day: day,
+            on,
+            part: 0,
+            interest_minor,
+            tax_minor,
+        };
         if !renews {
             let principal = deposit.principal.minor;
-            return Ok(Some((None, self.payout_postings(&payout, &self.paid_to, principal, ledger)?)));
+            return Ok(Some((
+                None,
+                self.payout_postings(&payout, &self.paid_to, principal, ledger)?,
+            )));
         }
-        let net = interest_minor.checked_sub(tax_minor).ok_or(ProcessingError::OutOfRange)?;
+        let net = interest_minor
+            .checked_sub(tax_minor)
+            .ok_or(ProcessingError::OutOfRange)?;
         let rate = rate_of_term(rates, deposit.months, on, posted)?;
         let deposit = deposit.renew(Money::new(net, deposit.principal.currency), rate)?;
         let postings = self.payout_postings(&payout, &self.account_ref, 0, ledger)?;
-        Ok(Some((Some(Holding::FixedTerm { deposit, renews: true }), postings)))
+        Ok(Some((
+            Some(Holding::FixedTerm {
+                deposit,
+                renews: true,
+            }),
+            postings,
+        )))
     }
 
     /// Withdraws `minor` on the open day, exercising the notice for that day if there is one.
@@ -269,18 +337,36 @@ impl TimeDeposit<'_> {
         ledger: PostingRules<'_>,
     ) -> Result<Withdrawal, ProcessingError> {
         let (earned, rest, tax) = match (self.holding.on(on), self.kind) {
-            (Holding::FixedTerm { deposit, renews }, ProductKind::FixedTerm { current_rate, tax, .. }) => {
+            (
+                Holding::FixedTerm { deposit, renews },
+                ProductKind::FixedTerm {
+                    current_rate, tax, ..
+                },
+            ) => {
                 let earned = deposit.withdraw(minor, on, current_rate.on(on, posted)?)?;
                 let mut rest = deposit;
                 rest.principal.minor -= minor;
-                (earned, Holding::FixedTerm { deposit: rest, renews }, tax.as_ref())
+                (
+                    earned,
+                    Holding::FixedTerm {
+                        deposit: rest,
+                        renews,
+                    },
+                    tax.as_ref(),
+                )
             }
             (
                 Holding::Notice { deposit, notice },
-                ProductKind::NoticeDeposit { notice: terms, rate, current_rate },
+                ProductKind::NoticeDeposit {
+                    notice: terms,
+                    rate,
+                    current_rate,
+                },
             ) => {
-                let rates =
-                    NoticeRates { notice: rate.on(on, posted)?, current: current_rate.on(on, posted)? };
+                let rates = NoticeRates {
+                    notice: rate.on(on, posted)?,
+                    current: current_rate.on(on, posted)?,
+                };
                 // A notice for a later day stays active.
                 let (todays, later) = if notice.is_some_and(|notice| notice.withdraws == on) {
                     (notice, None)
@@ -288,17 +374,37 @@ impl TimeDeposit<'_> {
                     (None, notice)
                 };
                 let (earned, rest) = deposit.withdraw(terms, minor, on, todays.as_ref(), rates)?;
-                (earned, Holding::Notice { deposit: rest, notice: later }, None)
+                (
+                    earned,
+                    Holding::Notice {
+                        deposit: rest,
+                        notice: later,
+                    },
+                    None,
+                )
             }
             _ => return Err(ProcessingError::ProductMismatch),
         };
         let interest_minor = earned.interest_minor()?;
         let tax_minor = withholding_tax(interest_minor, tax, on, posted)?;
         let rest = Some(rest).filter(|rest| rest.principal().minor > 0);
-        let mut postings = self.adjust_accrual(rest.as_ref(), interest_minor, on, posted, ledger)?;
-        let payout = Payout { key_day: on, on, part: INTRADAY_PART, interest_minor, tax_minor };
+        let mut postings =
+            self.adjust_accrual(rest.as_ref(), interest_minor, on, posted, ledger)?;
+        let payout = Payout {
+            key_day: on,
+            on,
+            part: INTRADAY_PART,
+            interest_minor,
+            tax_minor,
+        };
         postings.extend(self.payout_postings(&payout, &self.paid_to, minor, ledger)?);
-        Ok(Withdrawal { earned, interest_minor, tax_minor, remaining: rest, postings })
+        Ok(Withdrawal {
+            earned,
+            interest_minor,
+            tax_minor,
+            remaining: rest,
+            postings,
+        })
     }
 
     /// Builds the accrual adjustment for an intraday change, so that posted accruals equal the new holding's
@@ -313,10 +419,17 @@ impl TimeDeposit<'_> {
     ) -> Result<Vec<Posting>, ProcessingError> {
         let before = self.accrued_before(&self.holding, on, posted)?;
         let left = now.map_or(Ok(0), |holding| self.accrued_before(holding, on, posted))?;
-        let change = left.checked_add(paid_minor).and_then(|sum| sum.checked_sub(before));
+        let change = left
+            .checked_add(paid_minor)
+            .and_then(|sum| sum.checked_sub(before));
         let change = change.ok_or(ProcessingError::OutOfRange)?;
         let mut accruals = AccrualTotals::default();
-        accruals.add(AccrualKind::DepositInterest, &self.account_ref, self.holding.currency(), change);
+        accruals.add(
+            AccrualKind::DepositInterest,
+            &self.account_ref,
+            self.holding.currency(),
+            change,
+        );
         let mut postings = accruals.postings(ledger, on, self.account_ref.account)?;
         for posting in &mut postings {
             posting.key.part += INTRADAY_PART;
@@ -333,11 +446,18 @@ impl TimeDeposit<'_> {
         ledger: PostingRules<'_>,
     ) -> Result<Vec<Posting>, ProcessingError> {
         let money = |minor| Money::new(minor, self.holding.currency());
-        let between =
-            |account_ref| Leg { account_ref, product: &self.account_ref.product, other: Some(&to.product) };
+        let between = |account_ref| Leg {
+            account_ref,
+            product: &self.account_ref.product,
+            other: Some(&to.product),
+        };
         let interest = money(payout.interest_minor);
-        let mut tax =
-            ledger.lines(Event::InterestTaxWithheld, Leg::of(to), Leg::of(to), money(payout.tax_minor))?;
+        let mut tax = ledger.lines(
+            Event::InterestTaxWithheld,
+            Leg::of(to),
+            Leg::of(to),
+            money(payout.tax_minor),
+        )?;
         // Debit the payout account but attribute the tax to this account.
         if let Some(line) = tax.get_mut(1) {
             line.account = Some(self.account_ref.account);
@@ -370,9 +490,19 @@ impl TimeDeposit<'_> {
                 account: self.account_ref.account,
                 part: payout.part,
             };
-            Posting { key, booked_on: payout.on, value_on: payout.on, text: None, lines }
+            Posting {
+                key,
+                booked_on: payout.on,
+                value_on: payout.on,
+                text: None,
+                lines,
+            }
         };
-        Ok(of_kind.into_iter().filter(|(_, lines)| !lines.is_empty()).map(posting).collect())
+        Ok(of_kind
+            .into_iter()
+            .filter(|(_, lines)| !lines.is_empty())
+            .map(posting)
+            .collect())
     }
 }
 

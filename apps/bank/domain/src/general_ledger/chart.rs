@@ -33,7 +33,9 @@ impl Code {
         let plain = text.bytes().all(|b| b.is_ascii_digit()) && !text.starts_with('0');
         match text.parse() {
             Ok(number) if digits && plain => Ok(Self(number)),
-            _ => Err(ChartError::Code(text.chars().take(POSTING_DIGITS + 2).collect())),
+            _ => Err(ChartError::Code(
+                text.chars().take(POSTING_DIGITS + 2).collect(),
+            )),
         }
     }
 
@@ -269,7 +271,11 @@ impl Chart {
     }
 
     fn check(&self) -> Result<(), ChartError> {
-        let with_children: BTreeSet<Code> = self.accounts.keys().filter_map(|code| code.parent()).collect();
+        let with_children: BTreeSet<Code> = self
+            .accounts
+            .keys()
+            .filter_map(|code| code.parent())
+            .collect();
         for (code, account) in &self.accounts {
             let first = code.parent().unwrap_or(*code).0 / 1000;
             if first != account.class.first_digit() {
@@ -284,7 +290,10 @@ impl Chart {
                 }
                 continue;
             };
-            let heading = self.accounts.get(&parent).ok_or(ChartError::NoParent(*code, parent))?;
+            let heading = self
+                .accounts
+                .get(&parent)
+                .ok_or(ChartError::NoParent(*code, parent))?;
             if heading.class != account.class {
                 return Err(ChartError::Class(*code));
             }
@@ -292,7 +301,10 @@ impl Chart {
                 return Err(ChartError::Normal(*code));
             }
         }
-        match Purpose::ALL.into_iter().find(|purpose| !self.purposes.contains_key(purpose)) {
+        match Purpose::ALL
+            .into_iter()
+            .find(|purpose| !self.purposes.contains_key(purpose))
+        {
             Some(purpose) => Err(ChartError::Purpose(purpose)),
             None => Ok(()),
         }

@@ -254,13 +254,22 @@ impl Mapping {
     /// Parses a mapping. Every event must appear once and every code must be postable.
     pub fn parse(json: &str, chart: &Chart) -> Result<Self, MappingError> {
         let tables: Tables = serde_json::from_str(json).map_err(MappingError::Parse)?;
-        let mut mapping =
-            Self { products: BTreeMap::new(), events: BTreeMap::new(), overrides: BTreeMap::new() };
+        let mut mapping = Self {
+            products: BTreeMap::new(),
+            events: BTreeMap::new(),
+            overrides: BTreeMap::new(),
+        };
         let postable = |code: Code| {
-            if chart.is_postable(code) { Ok(()) } else { Err(MappingError::Code(code)) }
+            if chart.is_postable(code) {
+                Ok(())
+            } else {
+                Err(MappingError::Code(code))
+            }
         };
         for product in tables.products {
-            [product.principal, product.accrued, product.result].into_iter().try_for_each(postable)?;
+            [product.principal, product.accrued, product.result]
+                .into_iter()
+                .try_for_each(postable)?;
             if let Some(duplicate) = mapping.products.insert(product.class.clone(), product) {
                 return Err(MappingError::DuplicateProduct(duplicate.class));
             }
@@ -274,11 +283,18 @@ impl Mapping {
             if row.debit == row.credit {
                 return Err(MappingError::SameSides(row.event));
             }
-            if mapping.events.insert(row.event, (row.debit, row.credit)).is_some() {
+            if mapping
+                .events
+                .insert(row.event, (row.debit, row.credit))
+                .is_some()
+            {
                 return Err(MappingError::Event(row.event));
             }
         }
-        match Event::ALL.into_iter().find(|event| !mapping.events.contains_key(event)) {
+        match Event::ALL
+            .into_iter()
+            .find(|event| !mapping.events.contains_key(event))
+        {
             Some(event) => Err(MappingError::Event(event)),
             None => Ok(mapping),
         }
@@ -302,16 +318,24 @@ impl Mapping {
             return Err(MappingError::Code(replacement));
         }
         // In-transit amounts are found by these codes; an override would hide them.
-        let clears = [Purpose::InTransit, Purpose::Interbranch, Purpose::Intermember, Purpose::Clearing];
-        if let Some(code) =
-            clears.map(|p| chart.for_purpose(p)).into_iter().find(|c| [standard, replacement].contains(c))
+        let clears = [
+            Purpose::InTransit,
+            Purpose::Interbranch,
+            Purpose::Intermember,
+            Purpose::Clearing,
+        ];
+        if let Some(code) = clears
+            .map(|p| chart.for_purpose(p))
+            .into_iter()
+            .find(|c| [standard, replacement].contains(c))
         {
             return Err(MappingError::Code(code));
         }
         if self.overrides.len() >= OVERRIDES_MAX {
             return Err(MappingError::TooMany);
         }
-        self.overrides.insert((member, branch, standard), replacement);
+        self.overrides
+            .insert((member, branch, standard), replacement);
         Ok(())
     }
 
@@ -329,24 +353,39 @@ impl Mapping {
         }
         let (debit, credit) = self.events.get(&event).ok_or(MappingError::Event(event))?;
         let of = |class: &ProductClass| {
-            self.products.get(class).ok_or_else(|| MappingError::UnknownProduct(class.clone()))
+            self.products
+                .get(class)
+                .ok_or_else(|| MappingError::UnknownProduct(class.clone()))
         };
         let entry = |leg: Leg, side| {
             let code = match leg {
                 Leg::Fixed(code) => code,
                 Leg::Principal => of(product)?.principal,
-                Leg::OtherPrincipal => of(other.ok_or(MappingError::MissingCounterparty(event))?)?.principal,
+                Leg::OtherPrincipal => {
+                    of(other.ok_or(MappingError::MissingCounterparty(event))?)?.principal
+                }
                 Leg::Accrued => of(product)?.accrued,
                 Leg::Result => of(product)?.result,
             };
-            Ok(Entry { entity: entity.clone(), code: self.resolve(entity, code), side, amount })
+            Ok(Entry {
+                entity: entity.clone(),
+                code: self.resolve(entity, code),
+                side,
+                amount,
+            })
         };
         Ok([entry(*debit, Side::Debit)?, entry(*credit, Side::Credit)?])
     }
 
     /// Applies overrides. A branch override takes precedence over the member's.
     fn resolve(&self, entity: &BookingEntity, standard: Code) -> Code {
-        let at = |branch| self.overrides.get(&(entity.member.clone(), branch, standard)).copied();
-        at(Some(entity.branch.clone())).or_else(|| at(None)).unwrap_or(standard)
+        let at = |branch| {
+            self.overrides
+                .get(&(entity.member.clone(), branch, standard))
+                .copied()
+        };
+        at(Some(entity.branch.clone()))
+            .or_else(|| at(None))
+            .unwrap_or(standard)
     }
 }

@@ -40,7 +40,10 @@ pub struct Centre {
 impl Centre {
     /// Returns a member's clearing desk.
     pub fn desk(&self, member: &MemberId) -> BookingEntity {
-        BookingEntity { member: member.clone(), branch: self.desk.clone() }
+        BookingEntity {
+            member: member.clone(),
+            branch: self.desk.clone(),
+        }
     }
 
     /// Returns the centre's own clearing desk.
@@ -103,17 +106,29 @@ pub struct TrialBalance {
 
 impl TrialBalance {
     /// Sums entries. Fails on non-postable codes and non-positive amounts.
-    pub fn of<'a>(chart: &Chart, entries: impl IntoIterator<Item = &'a Entry>) -> Result<Self, TrialError> {
+    pub fn of<'a>(
+        chart: &Chart,
+        entries: impl IntoIterator<Item = &'a Entry>,
+    ) -> Result<Self, TrialError> {
         let mut trial = Self::default();
         for entry in entries {
             let entity = || entry.entity.clone();
             if !chart.is_postable(entry.code) {
-                return Err(TrialError::Code { entity: entity(), code: entry.code });
+                return Err(TrialError::Code {
+                    entity: entity(),
+                    code: entry.code,
+                });
             }
             if entry.amount.minor <= 0 {
-                return Err(TrialError::Amount { entity: entity(), code: entry.code });
+                return Err(TrialError::Amount {
+                    entity: entity(),
+                    code: entry.code,
+                });
             }
-            let line = trial.lines.entry((entity(), entry.amount.currency, entry.code)).or_default();
+            let line = trial
+                .lines
+                .entry((entity(), entry.amount.currency, entry.code))
+                .or_default();
             match entry.side {
                 Side::Debit => line.debits += i128::from(entry.amount.minor),
                 Side::Credit => line.credits += i128::from(entry.amount.minor),
@@ -134,12 +149,22 @@ impl TrialBalance {
     /// Postings sum to zero, so an entity's imbalance is its position against the others: a branch holds it
     /// with its member's desk, and each desk with the centre. A real imbalance remains at the centre.
     pub fn clear(&mut self, chart: &Chart, centre: &Centre) {
-        let (branches, members) =
-            (chart.for_purpose(Purpose::Interbranch), chart.for_purpose(Purpose::Intermember));
+        let (branches, members) = (
+            chart.for_purpose(Purpose::Interbranch),
+            chart.for_purpose(Purpose::Intermember),
+        );
         let mut owed: BTreeMap<(BookingEntity, Currency, Code), i128> = BTreeMap::new();
-        for Imbalance { entity, currency, difference_minor } in self.imbalances() {
+        for Imbalance {
+            entity,
+            currency,
+            difference_minor,
+        } in self.imbalances()
+        {
             let desk = centre.desk(&entity.member);
-            for (from, to, code) in [(&entity, &desk, branches), (&desk, &centre.entity(), members)] {
+            for (from, to, code) in [
+                (&entity, &desk, branches),
+                (&desk, &centre.entity(), members),
+            ] {
                 if from != to {
                     *owed.entry((from.clone(), currency, code)).or_default() -= difference_minor;
                     *owed.entry((to.clone(), currency, code)).or_default() += difference_minor;
@@ -147,18 +172,27 @@ impl TrialBalance {
             }
         }
         for (key, minor) in owed.into_iter().filter(|(_, minor)| *minor != 0) {
-            let turnover = Turnover { debits: minor.max(0), credits: (-minor).max(0) };
+            let turnover = Turnover {
+                debits: minor.max(0),
+                credits: (-minor).max(0),
+            };
             self.lines.entry(key).or_default().add(turnover);
         }
     }
 
     /// Returns the non-zero intermember positions, excluding the centre's; positive means receivable.
-    pub fn positions(&self, chart: &Chart, centre: &Centre) -> BTreeMap<(MemberId, Currency), i128> {
+    pub fn positions(
+        &self,
+        chart: &Chart,
+        centre: &Centre,
+    ) -> BTreeMap<(MemberId, Currency), i128> {
         let code = chart.for_purpose(Purpose::Intermember);
         let mut positions = BTreeMap::new();
         for (entity, currency, _, turnover) in self.lines().filter(|line| line.2 == code) {
             if entity.member != centre.member {
-                *positions.entry((entity.member.clone(), currency)).or_default() += turnover.balance();
+                *positions
+                    .entry((entity.member.clone(), currency))
+                    .or_default() += turnover.balance();
             }
         }
         positions.retain(|_, minor| *minor != 0);
@@ -167,7 +201,9 @@ impl TrialBalance {
 
     /// Iterates over the lines.
     pub fn lines(&self) -> impl Iterator<Item = (&BookingEntity, Currency, Code, Turnover)> {
-        self.lines.iter().map(|((entity, currency, code), turnover)| (entity, *currency, *code, *turnover))
+        self.lines
+            .iter()
+            .map(|((entity, currency, code), turnover)| (entity, *currency, *code, *turnover))
     }
 
     /// Returns every entity and currency whose debits and credits differ.
@@ -176,7 +212,9 @@ impl TrialBalance {
         for (entity, currency, _, turnover) in self.lines() {
             *sums.entry((entity, currency)).or_default() += turnover.balance();
         }
-        let unbalanced = sums.into_iter().filter(|(_, difference_minor)| *difference_minor != 0);
+        let unbalanced = sums
+            .into_iter()
+            .filter(|(_, difference_minor)| *difference_minor != 0);
         unbalanced
             .map(|((entity, currency), difference_minor)| Imbalance {
                 entity: entity.clone(),
@@ -189,11 +227,19 @@ impl TrialBalance {
     /// Returns the balances opposite to their normal side.
     pub fn abnormal_balances(&self, chart: &Chart) -> Vec<AbnormalBalance> {
         let abnormal = self.lines().filter(|(_, _, code, turnover)| {
-            chart.get(*code).is_some_and(|account| !account.normal.allows(turnover.balance()))
+            chart
+                .get(*code)
+                .is_some_and(|account| !account.normal.allows(turnover.balance()))
         });
-        let to_balance = |(entity, currency, code, turnover): (&BookingEntity, Currency, Code, Turnover)| {
-            AbnormalBalance { entity: entity.clone(), currency, code, balance_minor: turnover.balance() }
-        };
+        let to_balance =
+            |(entity, currency, code, turnover): (&BookingEntity, Currency, Code, Turnover)| {
+                AbnormalBalance {
+                    entity: entity.clone(),
+                    currency,
+                    code,
+                    balance_minor: turnover.balance(),
+                }
+            };
         abnormal.map(to_balance).collect()
     }
 
@@ -202,7 +248,10 @@ impl TrialBalance {
         let mut headings: BTreeMap<_, Turnover> = BTreeMap::new();
         for (entity, currency, code, turnover) in self.lines() {
             let heading = code.parent().unwrap_or(code);
-            headings.entry((entity.clone(), currency, heading)).or_default().add(turnover);
+            headings
+                .entry((entity.clone(), currency, heading))
+                .or_default()
+                .add(turnover);
         }
         headings
     }

@@ -42,10 +42,15 @@ pub enum VoucherError {
 
 /// Validates a voucher and returns its total debits.
 pub fn total(chart: &Chart, entries: &[Entry]) -> Result<Money, VoucherError> {
-    let first = entries.first().filter(|_| (2..=ENTRIES_MAX).contains(&entries.len()));
+    let first = entries
+        .first()
+        .filter(|_| (2..=ENTRIES_MAX).contains(&entries.len()));
     let currency = first.ok_or(VoucherError::Count)?.amount.currency;
     let (mut debits, mut credits) = (0_i64, 0_i64);
-    for Entry { code, side, amount, .. } in entries {
+    for Entry {
+        code, side, amount, ..
+    } in entries
+    {
         check_manual_posting(chart, *code)?;
         if amount.currency != currency {
             return Err(VoucherError::Currencies(currency, amount.currency));
@@ -53,24 +58,40 @@ pub fn total(chart: &Chart, entries: &[Entry]) -> Result<Money, VoucherError> {
         if amount.minor <= 0 {
             return Err(VoucherError::Amount);
         }
-        let sum = if *side == Side::Debit { &mut debits } else { &mut credits };
-        *sum = sum.checked_add(amount.minor).ok_or(VoucherError::TooLarge)?;
+        let sum = if *side == Side::Debit {
+            &mut debits
+        } else {
+            &mut credits
+        };
+        *sum = sum
+            .checked_add(amount.minor)
+            .ok_or(VoucherError::TooLarge)?;
     }
     if debits == credits {
         Ok(Money::new(debits, currency))
     } else {
-        Err(VoucherError::Unbalanced(Money::new((debits - credits).abs(), currency)))
+        Err(VoucherError::Unbalanced(Money::new(
+            (debits - credits).abs(),
+            currency,
+        )))
     }
 }
 
 /// Rejects non-postable codes and control accounts.
 fn check_manual_posting(chart: &Chart, code: Code) -> Result<(), VoucherError> {
-    let account = chart.get(code).filter(|_| chart.is_postable(code)).ok_or(VoucherError::Code(code))?;
+    let account = chart
+        .get(code)
+        .filter(|_| chart.is_postable(code))
+        .ok_or(VoucherError::Code(code))?;
     match &account.subledger {
         None => Ok(()),
         Some(subledger) => {
             let (name, subledger) = (account.english.clone(), subledger.clone());
-            Err(VoucherError::ControlAccount { code, name, subledger })
+            Err(VoucherError::ControlAccount {
+                code,
+                name,
+                subledger,
+            })
         }
     }
 }

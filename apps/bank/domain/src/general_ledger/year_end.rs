@@ -15,10 +15,14 @@ pub struct OutOfRange(Code);
 /// Builds one closing posting per booking entity and currency with income or expense balances.
 pub fn closing_entries(chart: &Chart, trial: &TrialBalance) -> Result<Vec<Vec<Entry>>, OutOfRange> {
     let retained = chart.for_purpose(Purpose::RetainedProfit);
-    let is_profit_or_loss =
-        |code| chart.get(code).is_some_and(|account| matches!(account.class, Class::Income | Class::Expense));
+    let is_profit_or_loss = |code| {
+        chart
+            .get(code)
+            .is_some_and(|account| matches!(account.class, Class::Income | Class::Expense))
+    };
     let mut results: BTreeMap<(&BookingEntity, Currency), BTreeMap<Code, i128>> = BTreeMap::new();
-    for (entity, currency, code, turnover) in trial.lines().filter(|line| is_profit_or_loss(line.2)) {
+    for (entity, currency, code, turnover) in trial.lines().filter(|line| is_profit_or_loss(line.2))
+    {
         let balances = results.entry((entity, currency)).or_default();
         *balances.entry(code).or_default() -= turnover.balance();
         *balances.entry(retained).or_default() += turnover.balance();
@@ -29,7 +33,12 @@ pub fn closing_entries(chart: &Chart, trial: &TrialBalance) -> Result<Vec<Vec<En
         for (code, debit) in balances.into_iter().filter(|(_, debit)| *debit != 0) {
             let minor = i64::try_from(debit.unsigned_abs()).map_err(|_| OutOfRange(code))?;
             let side = if debit > 0 { Side::Debit } else { Side::Credit };
-            entries.push(Entry { entity: entity.clone(), code, side, amount: Money::new(minor, currency) });
+            entries.push(Entry {
+                entity: entity.clone(),
+                code,
+                side,
+                amount: Money::new(minor, currency),
+            });
         }
         if !entries.is_empty() {
             postings.push(entries);

@@ -22,12 +22,17 @@ pub struct IsoDateTime {
 impl IsoDateTime {
     /// Creates a time in China Standard Time.
     pub fn china(civil: DateTime) -> Self {
-        Self { civil, offset_minutes: Some(CHINA_MINUTES) }
+        Self {
+            civil,
+            offset_minutes: Some(CHINA_MINUTES),
+        }
     }
 
     /// Returns the date in China Standard Time, or the literal date if there is no offset.
     pub fn day_in_china(self) -> Date {
-        let shift = self.offset_minutes.map_or(0, |offset| CHINA_MINUTES - offset);
+        let shift = self
+            .offset_minutes
+            .map_or(0, |offset| CHINA_MINUTES - offset);
         let local = self.civil.checked_add(jiff::Span::new().minutes(shift));
         local.unwrap_or(self.civil).date()
     }
@@ -46,18 +51,25 @@ impl FromStr for IsoDateTime {
         let zone = rest.find(['Z', '+', '-']).unwrap_or(rest.len());
         let (time, zone) = rest.split_at(zone);
         let date = parse_date(date)?;
-        let (whole, fraction) = time.split_once('.').map_or((time, None), |(w, f)| (w, Some(f)));
+        let (whole, fraction) = time
+            .split_once('.')
+            .map_or((time, None), |(w, f)| (w, Some(f)));
         if !matches_pattern(whole, "00:00:00")
             || fraction.is_some_and(|f| !(1..=9).contains(&f.len()) || !digits(f))
         {
             return Err(InvalidDateTime);
         }
-        let time = time.parse::<jiff::civil::Time>().map_err(|_| InvalidDateTime)?;
+        let time = time
+            .parse::<jiff::civil::Time>()
+            .map_err(|_| InvalidDateTime)?;
         // jiff accepts leap seconds, but XML Schema does not.
         if whole.ends_with(":60") {
             return Err(InvalidDateTime);
         }
-        Ok(Self { civil: date.to_datetime(time), offset_minutes: parse_offset(zone)? })
+        Ok(Self {
+            civil: date.to_datetime(time),
+            offset_minutes: parse_offset(zone)?,
+        })
     }
 }
 
@@ -103,7 +115,11 @@ fn parse_offset(text: &str) -> Result<Option<i16>, InvalidDateTime> {
     let number = |text: &str| text.parse::<i16>().map_err(|_| InvalidDateTime);
     let (hours, minutes) = (number(&clock[..2])?, number(&clock[3..])?);
     let offset = hours * 60 + minutes;
-    if minutes < 60 && offset <= OFFSET_MINUTES_MAX { Ok(Some(sign * offset)) } else { Err(InvalidDateTime) }
+    if minutes < 60 && offset <= OFFSET_MINUTES_MAX {
+        Ok(Some(sign * offset))
+    } else {
+        Err(InvalidDateTime)
+    }
 }
 
 fn digits(text: &str) -> bool {
@@ -113,7 +129,13 @@ fn digits(text: &str) -> bool {
 /// Matches `text` against a pattern in which `0` stands for any digit.
 fn matches_pattern(text: &str, pattern: &str) -> bool {
     text.len() == pattern.len()
-        && text.bytes().zip(pattern.bytes()).all(|(b, s)| if s == b'0' { b.is_ascii_digit() } else { b == s })
+        && text.bytes().zip(pattern.bytes()).all(|(b, s)| {
+            if s == b'0' {
+                b.is_ascii_digit()
+            } else {
+                b == s
+            }
+        })
 }
 
 #[cfg(test)]
@@ -132,7 +154,10 @@ mod tests {
             assert_eq!(text.parse::<IsoDateTime>().unwrap().to_string(), text);
         }
         assert_eq!(
-            "2026-11-23T09:30:00+00:00".parse::<IsoDateTime>().unwrap().to_string(),
+            "2026-11-23T09:30:00+00:00"
+                .parse::<IsoDateTime>()
+                .unwrap()
+                .to_string(),
             "2026-11-23T09:30:00Z"
         );
     }
@@ -160,7 +185,13 @@ mod tests {
         ] {
             assert_eq!(text.parse::<IsoDateTime>(), Err(InvalidDateTime), "{text}");
         }
-        for text in ["2026-02-30", "2026-1-01", "20261123", "2026-11-23Z", "２０２６-11-23"] {
+        for text in [
+            "2026-02-30",
+            "2026-1-01",
+            "20261123",
+            "2026-11-23Z",
+            "２０２６-11-23",
+        ] {
             assert_eq!(parse_date(text), Err(InvalidDateTime), "{text}");
         }
     }
@@ -175,7 +206,14 @@ mod tests {
             ("2026-11-23T23:59:59", "2026-11-23"),
             ("9999-12-31T23:59:59-14:00", "9999-12-31"),
         ] {
-            assert_eq!(text.parse::<IsoDateTime>().unwrap().day_in_china().to_string(), day, "{text}");
+            assert_eq!(
+                text.parse::<IsoDateTime>()
+                    .unwrap()
+                    .day_in_china()
+                    .to_string(),
+                day,
+                "{text}"
+            );
         }
     }
 

@@ -149,7 +149,11 @@ pub struct MessageErrors {
 impl MessageErrors {
     /// Adds an error. Beyond [`ERRORS_MAX`], errors are only counted.
     pub fn push(&mut self, violation: MessageError) {
-        if self.listed.len() < ERRORS_MAX { self.listed.push(violation) } else { self.omitted += 1 }
+        if self.listed.len() < ERRORS_MAX {
+            self.listed.push(violation)
+        } else {
+            self.omitted += 1
+        }
     }
 
     /// Appends `others` without truncation.
@@ -175,7 +179,9 @@ impl MessageErrors {
 
     /// Returns the first error's status reason code.
     pub fn reason(&self) -> &'static str {
-        self.listed.first().map_or("NARR", |violation| violation.code.reason())
+        self.listed
+            .first()
+            .map_or("NARR", |violation| violation.code.reason())
     }
 
     /// Returns `Err` if there are any errors.
@@ -186,7 +192,10 @@ impl MessageErrors {
 
 impl From<MessageError> for MessageErrors {
     fn from(violation: MessageError) -> Self {
-        Self { listed: vec![violation], omitted: 0 }
+        Self {
+            listed: vec![violation],
+            omitted: 0,
+        }
     }
 }
 
@@ -195,7 +204,11 @@ impl fmt::Display for MessageErrors {
         for (n, violation) in self.listed.iter().enumerate() {
             write!(f, "{}{violation}", if n == 0 { "" } else { "\n" })?;
         }
-        if self.omitted > 0 { write!(f, "\nand {} more", self.omitted) } else { Ok(()) }
+        if self.omitted > 0 {
+            write!(f, "\nand {} more", self.omitted)
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -203,11 +216,16 @@ impl std::error::Error for MessageErrors {}
 
 /// Truncates input for use in an error.
 pub(crate) fn truncate(text: &str) -> &str {
-    text.char_indices().nth(QUOTED_CHARS_MAX).map_or(text, |(at, _)| &text[..at])
+    text.char_indices()
+        .nth(QUOTED_CHARS_MAX)
+        .map_or(text, |(at, _)| &text[..at])
 }
 
 /// Truncates and quotes input for use in an error.
 pub(crate) fn quote(text: &str) -> String {
     let prefix = truncate(text);
-    format!("{prefix:?}{}", if prefix.len() < text.len() { "…" } else { "" })
+    format!(
+        "{prefix:?}{}",
+        if prefix.len() < text.len() { "…" } else { "" }
+    )
 }

@@ -45,7 +45,10 @@ impl DateWindow {
 
     /// Creates the default window for a business day.
     pub fn on(business_day: jiff::civil::Date) -> Self {
-        Self { business_day, days_ahead_max: Self::DAYS_AHEAD }
+        Self {
+            business_day,
+            days_ahead_max: Self::DAYS_AHEAD,
+        }
     }
 
     /// Validates a requested execution date and returns the error, if any.
@@ -64,7 +67,12 @@ impl DateWindow {
     /// Validates an interbank settlement date, which may be in the past.
     fn check_settlement(self, day: jiff::civil::Date) -> Option<(MessageErrorCode, String)> {
         let ahead = (day - self.business_day).get_days();
-        let detail = || format!("{day} is {ahead} days ahead; the limit is {}", self.days_ahead_max);
+        let detail = || {
+            format!(
+                "{day} is {ahead} days ahead; the limit is {}",
+                self.days_ahead_max
+            )
+        };
         (ahead > self.days_ahead_max).then(|| (MessageErrorCode::DateTooFar, detail()))
     }
 }

@@ -15,7 +15,9 @@ pub(crate) fn upgrade(element: &mut Element) {
         "BIC" => element.name = "BICFI".into(),
         "BICOrBEI" => element.name = "AnyBIC".into(),
         "ReqdExctnDt" if element.children.is_empty() => {
-            element.children.push(Element::leaf("Dt", std::mem::take(&mut element.text)));
+            element
+                .children
+                .push(Element::leaf("Dt", std::mem::take(&mut element.text)));
         }
         _ => {}
     }
@@ -26,10 +28,14 @@ pub(crate) fn upgrade(element: &mut Element) {
 pub(crate) fn normalize(element: &mut Element, content: Content) {
     match content {
         Content::Sequence(parts) | Content::Choice(parts) => element.children.retain_mut(|child| {
-            let Some(part) = parts.iter().find(|part| *part.name == *child.name) else { return true };
+            let Some(part) = parts.iter().find(|part| *part.name == *child.name) else {
+                return true;
+            };
             normalize(child, part.content);
             let is_blank = child.children.is_empty() && child.text.trim().is_empty();
-            !(is_blank && part.min_occurs == 0 && matches!(part.content, Content::Value(Value::Text(_))))
+            !(is_blank
+                && part.min_occurs == 0
+                && matches!(part.content, Content::Value(Value::Text(_))))
         }),
         Content::Value(Value::Date) => element.text = without_zone(element.text.trim()).to_owned(),
         Content::Value(Value::DateTime) => element.text = date_time(element.text.trim()),
@@ -43,7 +49,9 @@ pub(crate) fn normalize(element: &mut Element, content: Content) {
 /// A date means that calendar day in any time zone.
 fn without_zone(text: &str) -> &str {
     match text.split_at_checked(DATE_CHARS) {
-        Some((date, zone)) if zone == "Z" || zone.len() == 6 && zone.starts_with(['+', '-']) => date,
+        Some((date, zone)) if zone == "Z" || zone.len() == 6 && zone.starts_with(['+', '-']) => {
+            date
+        }
         _ => text,
     }
 }
@@ -54,7 +62,13 @@ fn date_time(text: &str) -> String {
     {
         return format!("{next}T00:00:00{rest}");
     }
-    let Some((whole, rest)) = text.split_once('.') else { return text.to_owned() };
+    let Some((whole, rest)) = text.split_once('.') else {
+        return text.to_owned();
+    };
     let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-    format!("{whole}.{}{}", &rest[..digits.min(FRACTION_DIGITS_MAX)], &rest[digits..])
+    format!(
+        "{whole}.{}{}",
+        &rest[..digits.min(FRACTION_DIGITS_MAX)],
+        &rest[digits..]
+    )
 }

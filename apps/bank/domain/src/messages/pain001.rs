@@ -4,14 +4,16 @@ use jiff::civil::Date;
 
 use crate::messages::DateWindow;
 use crate::messages::common::{
-    ACCOUNT, AGENT, AMOUNT, Account, Agent, BEARER, CODED, COUNT, ChargeBearer, CodeChoice, DATE, DATE_TIME,
-    ElementBuilder, ID, PARTY, PAYMENT_TYPE, Party, PaymentType, REMITTANCE, Remittance, SUM, optional_text,
-    parse_document, required, required_date_time, required_money, required_text, write_document,
+    ACCOUNT, AGENT, AMOUNT, Account, Agent, BEARER, CODED, COUNT, ChargeBearer, CodeChoice, DATE,
+    DATE_TIME, ElementBuilder, ID, PARTY, PAYMENT_TYPE, Party, PaymentType, REMITTANCE, Remittance,
+    SUM, optional_text, parse_document, required, required_date_time, required_money,
+    required_text, write_document,
 };
 use crate::messages::date_time::{IsoDateTime, parse_date};
 use crate::messages::error::{MessageError, MessageErrorCode, MessageErrors, Scope};
 use crate::messages::schema::{
-    Content, ElementDecl, Validation, Value, check, ignored, one, one_or_more, optional, unsupported, value,
+    Content, ElementDecl, Validation, Value, check, ignored, one, one_or_more, optional,
+    unsupported, value,
 };
 use crate::messages::totals::{SeenIds, Totals, require_elements, sum, validate_agents};
 use crate::messages::value::ExactDecimal;
@@ -27,10 +29,16 @@ const NAMESPACE_2009: &str = "urn:iso:std:iso:20022:tech:xsd:pain.001.001.03";
 const NAME_2009: &str = "pain.001.001.03";
 
 /// The message's schema.
-pub const SCHEMA: ElementDecl = one("Document", Content::Sequence(&[one("CstmrCdtTrfInitn", INITIATION)]));
+pub const SCHEMA: ElementDecl = one(
+    "Document",
+    Content::Sequence(&[one("CstmrCdtTrfInitn", INITIATION)]),
+);
 
-const INITIATION: Content =
-    Content::Sequence(&[one("GrpHdr", HEADER), one_or_more("PmtInf", INSTRUCTION), ignored("SplmtryData")]);
+const INITIATION: Content = Content::Sequence(&[
+    one("GrpHdr", HEADER),
+    one_or_more("PmtInf", INSTRUCTION),
+    ignored("SplmtryData"),
+]);
 
 /// `GroupHeader85`.
 const HEADER: Content = Content::Sequence(&[
@@ -51,7 +59,10 @@ const INSTRUCTION: Content = Content::Sequence(&[
     optional("NbOfTxs", COUNT),
     optional("CtrlSum", SUM),
     optional("PmtTpInf", PAYMENT_TYPE),
-    one("ReqdExctnDt", Content::Choice(&[one("Dt", DATE), one("DtTm", DATE_TIME)])),
+    one(
+        "ReqdExctnDt",
+        Content::Choice(&[one("Dt", DATE), one("DtTm", DATE_TIME)]),
+    ),
     ignored("PoolgAdjstmntDt"),
     one("Dbtr", PARTY),
     one("DbtrAcct", ACCOUNT),
@@ -69,7 +80,10 @@ const INSTRUCTION: Content = Content::Sequence(&[
 const TRANSFER: Content = Content::Sequence(&[
     one("PmtId", PAYMENT_ID),
     optional("PmtTpInf", PAYMENT_TYPE),
-    one("Amt", Content::Choice(&[one("InstdAmt", AMOUNT), unsupported("EqvtAmt")])),
+    one(
+        "Amt",
+        Content::Choice(&[one("InstdAmt", AMOUNT), unsupported("EqvtAmt")]),
+    ),
     unsupported("XchgRateInf"),
     optional("ChrgBr", BEARER),
     unsupported("ChqInstr"),
@@ -228,7 +242,10 @@ impl Initiation {
     /// True if no instruction or transfer was rejected.
     pub fn is_fully_valid(&self) -> bool {
         self.rejected.is_empty()
-            && self.instructions.iter().all(|instruction| instruction.rejected.is_empty())
+            && self
+                .instructions
+                .iter()
+                .all(|instruction| instruction.rejected.is_empty())
     }
 }
 
@@ -241,7 +258,11 @@ pub fn read(bytes: &[u8], window: DateWindow) -> Result<Initiation, MessageError
     if let Some(errors) = validation.take(Scope::Message) {
         return Err(errors);
     }
-    let name = if document.namespace == NAMESPACE { NAME } else { NAME_2009 };
+    let name = if document.namespace == NAMESPACE {
+        NAME
+    } else {
+        NAME_2009
+    };
     Ok(initiation(body, name, &mut validation)?)
 }
 
@@ -262,31 +283,71 @@ fn validate(body: &Element, window: Option<DateWindow>, validation: &mut Validat
         {
             let detail = "duplicate instruction ID".into();
             let code = MessageErrorCode::IdentifierDuplicate;
-            validation.push(MessageError { path: format!("{path}/PmtInfId"), code, detail, scope });
+            validation.push(MessageError {
+                path: format!("{path}/PmtInfId"),
+                code,
+                detail,
+                scope,
+            });
         }
-        let day = batch.child("ReqdExctnDt").and_then(|choice| read_execution(choice).ok());
+        let day = batch
+            .child("ReqdExctnDt")
+            .and_then(|choice| read_execution(choice).ok());
         if let Some((code, detail)) = day.and_then(|day| window?.check_execution(day.day())) {
-            validation.push(MessageError { path: format!("{path}/ReqdExctnDt"), code, detail, scope });
+            validation.push(MessageError {
+                path: format!("{path}/ReqdExctnDt"),
+                code,
+                detail,
+                scope,
+            });
         }
         if batch.text_at(&["PmtMtd"]) == Some("CHK") {
-            let (code, detail) = (MessageErrorCode::ElementUnsupported, "cheques are not issued".into());
-            validation.push(MessageError { path: format!("{path}/PmtMtd"), code, detail, scope });
+            let (code, detail) = (
+                MessageErrorCode::ElementUnsupported,
+                "cheques are not issued".into(),
+            );
+            validation.push(MessageError {
+                path: format!("{path}/PmtMtd"),
+                code,
+                detail,
+                scope,
+            });
         }
         // The debtor's bank receives the file, so it need not be identified.
-        if batch.child("DbtrAgt").is_some_and(|agent| Agent::read(agent).is_ok_and(|it| !it.is_anonymous())) {
+        if batch
+            .child("DbtrAgt")
+            .is_some_and(|agent| Agent::read(agent).is_ok_and(|it| !it.is_anonymous()))
+        {
             validate_agents(batch, &["DbtrAgt"], &path, scope, validation);
         }
         for (t, transfer) in batch.children_named("CdtTrfTxInf").enumerate() {
             let path = format!("{path}/CdtTrfTxInf[{}]", t + 1);
             let scope = Scope::Transfer(n, t);
             seen.check(transfer, &path, scope, validation);
-            validate_agents(transfer, &["IntrmyAgt1", "CdtrAgt"], &path, scope, validation);
-            require_elements(transfer, &[&["Cdtr", "Nm"], &["CdtrAcct"]], &path, scope, validation);
+            validate_agents(
+                transfer,
+                &["IntrmyAgt1", "CdtrAgt"],
+                &path,
+                scope,
+                validation,
+            );
+            require_elements(
+                transfer,
+                &[&["Cdtr", "Nm"], &["CdtrAcct"]],
+                &path,
+                scope,
+                validation,
+            );
         }
     }
     let header = body.child("GrpHdr");
     if let Some(header) = header {
-        all.check(header, &format!("{root}/GrpHdr"), Scope::Message, validation);
+        all.check(
+            header,
+            &format!("{root}/GrpHdr"),
+            Scope::Message,
+            validation,
+        );
     }
 }
 
@@ -317,7 +378,11 @@ fn initiation(
     })
 }
 
-fn instruction(batch: &Element, n: usize, validation: &mut Validation) -> Result<Instruction, MessageError> {
+fn instruction(
+    batch: &Element,
+    n: usize,
+    validation: &mut Validation,
+) -> Result<Instruction, MessageError> {
     let (mut transfers, mut rejected) = (Vec::new(), Vec::new());
     for (index, element) in batch.children_named("CdtTrfTxInf").enumerate() {
         match validation.take(Scope::Transfer(n, index)) {
@@ -332,7 +397,9 @@ fn instruction(batch: &Element, n: usize, validation: &mut Validation) -> Result
     }
     Ok(Instruction {
         id: required_text(batch, "PmtInfId")?,
-        batch_booking: batch.text_at(&["BtchBookg"]).map(|flag| matches!(flag, "true" | "1")),
+        batch_booking: batch
+            .text_at(&["BtchBookg"])
+            .map(|flag| matches!(flag, "true" | "1")),
         payment_type: batch.child("PmtTpInf").map(PaymentType::read).transpose()?,
         execution: read_execution(required(batch, "ReqdExctnDt")?)?,
         debtor: Party::read(required(batch, "Dbtr")?)?,
@@ -346,7 +413,10 @@ fn instruction(batch: &Element, n: usize, validation: &mut Validation) -> Result
 }
 
 fn read_execution(choice: &Element) -> Result<Execution, MessageError> {
-    match choice.text_at(&["Dt"]).and_then(|text| parse_date(text).ok()) {
+    match choice
+        .text_at(&["Dt"])
+        .and_then(|text| parse_date(text).ok())
+    {
         Some(day) => Ok(Execution::Day(day)),
         None => Ok(Execution::At(required_date_time(choice, "DtTm")?)),
     }
@@ -360,7 +430,10 @@ fn transfer(element: &Element) -> Result<Transfer, MessageError> {
         instruction_id: optional_text(id, "InstrId"),
         end_to_end_id: required_text(id, "EndToEndId")?,
         uetr: optional_text(id, "UETR"),
-        payment_type: element.child("PmtTpInf").map(PaymentType::read).transpose()?,
+        payment_type: element
+            .child("PmtTpInf")
+            .map(PaymentType::read)
+            .transpose()?,
         amount: required_money(required(element, "Amt")?, "InstdAmt")?,
         charge_bearer: ChargeBearer::read(element),
         ultimate_debtor: party("UltmtDbtr")?,
@@ -377,7 +450,11 @@ fn transfer(element: &Element) -> Result<Transfer, MessageError> {
 /// Serializes the valid transfers with counts and control sums. Applies all validation except date checks.
 pub fn write(message: &Initiation) -> Result<Vec<u8>, MessageErrors> {
     let amounts = |instruction: &Instruction| {
-        instruction.transfers.iter().map(|transfer| ExactDecimal::of(transfer.amount)).collect::<Vec<_>>()
+        instruction
+            .transfers
+            .iter()
+            .map(|transfer| ExactDecimal::of(transfer.amount))
+            .collect::<Vec<_>>()
     };
     let all: Vec<_> = message.instructions.iter().flat_map(amounts).collect();
     let header = ElementBuilder::new("GrpHdr")
@@ -387,9 +464,17 @@ pub fn write(message: &Initiation) -> Result<Vec<u8>, MessageErrors> {
         .optional_text("CtrlSum", sum(&all))
         .push(message.initiating_party.write("InitgPty"))
         .build();
-    let batches = message.instructions.iter().map(|batch| write_instruction(batch, &amounts(batch)));
-    let body = ElementBuilder::new("CstmrCdtTrfInitn").push(header).extend(batches).build();
-    write_document(NAMESPACE, &SCHEMA, body, |body, validation| validate(body, None, validation))
+    let batches = message
+        .instructions
+        .iter()
+        .map(|batch| write_instruction(batch, &amounts(batch)));
+    let body = ElementBuilder::new("CstmrCdtTrfInitn")
+        .push(header)
+        .extend(batches)
+        .build();
+    write_document(NAMESPACE, &SCHEMA, body, |body, validation| {
+        validate(body, None, validation)
+    })
 }
 
 fn write_instruction(batch: &Instruction, amounts: &[ExactDecimal]) -> Element {
@@ -408,7 +493,12 @@ fn write_instruction(batch: &Instruction, amounts: &[ExactDecimal]) -> Element {
         .push(batch.debtor.write("Dbtr"))
         .push(batch.debtor_account.write("DbtrAcct"))
         .push(batch.debtor_agent.write("DbtrAgt"))
-        .optional(batch.ultimate_debtor.as_ref().map(|party| party.write("UltmtDbtr")))
+        .optional(
+            batch
+                .ultimate_debtor
+                .as_ref()
+                .map(|party| party.write("UltmtDbtr")),
+        )
         .optional_text("ChrgBr", batch.charge_bearer.map(ChargeBearer::code))
         .extend(batch.transfers.iter().map(write_transfer))
         .build()
@@ -423,15 +513,44 @@ fn write_transfer(transfer: &Transfer) -> Element {
     ElementBuilder::new("CdtTrfTxInf")
         .push(id)
         .optional(transfer.payment_type.as_ref().map(PaymentType::write))
-        .push(ElementBuilder::new("Amt").money("InstdAmt", transfer.amount).build())
+        .push(
+            ElementBuilder::new("Amt")
+                .money("InstdAmt", transfer.amount)
+                .build(),
+        )
         .optional_text("ChrgBr", transfer.charge_bearer.map(ChargeBearer::code))
-        .optional(transfer.ultimate_debtor.as_ref().map(|party| party.write("UltmtDbtr")))
-        .optional(transfer.intermediary.as_ref().map(|agent| agent.write("IntrmyAgt1")))
-        .optional(transfer.creditor_agent.as_ref().map(|agent| agent.write("CdtrAgt")))
+        .optional(
+            transfer
+                .ultimate_debtor
+                .as_ref()
+                .map(|party| party.write("UltmtDbtr")),
+        )
+        .optional(
+            transfer
+                .intermediary
+                .as_ref()
+                .map(|agent| agent.write("IntrmyAgt1")),
+        )
+        .optional(
+            transfer
+                .creditor_agent
+                .as_ref()
+                .map(|agent| agent.write("CdtrAgt")),
+        )
         .push(transfer.creditor.write("Cdtr"))
         .push(transfer.creditor_account.write("CdtrAcct"))
-        .optional(transfer.ultimate_creditor.as_ref().map(|party| party.write("UltmtCdtr")))
-        .optional(transfer.purpose.as_ref().map(|purpose| purpose.write("Purp")))
+        .optional(
+            transfer
+                .ultimate_creditor
+                .as_ref()
+                .map(|party| party.write("UltmtCdtr")),
+        )
+        .optional(
+            transfer
+                .purpose
+                .as_ref()
+                .map(|purpose| purpose.write("Purp")),
+        )
         .optional(transfer.remittance.write())
         .build()
 }

@@ -5,7 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::messages::error::{MessageError, MessageErrorCode, MessageErrors, Scope, quote, truncate};
+use crate::messages::error::{
+    MessageError, MessageErrorCode, MessageErrors, Scope, quote, truncate,
+};
 pub use crate::messages::value::Value;
 use crate::messages::value::amount;
 use crate::messages::xml::Element;
@@ -45,27 +47,52 @@ pub struct ElementDecl {
 
 /// Exactly once.
 pub const fn one(name: &'static str, content: Content) -> ElementDecl {
-    ElementDecl { name, min_occurs: 1, max_occurs: 1, content }
+    ElementDecl {
+        name,
+        min_occurs: 1,
+        max_occurs: 1,
+        content,
+    }
 }
 
 /// At most once.
 pub const fn optional(name: &'static str, content: Content) -> ElementDecl {
-    ElementDecl { name, min_occurs: 0, max_occurs: 1, content }
+    ElementDecl {
+        name,
+        min_occurs: 0,
+        max_occurs: 1,
+        content,
+    }
 }
 
 /// At least once.
 pub const fn one_or_more(name: &'static str, content: Content) -> ElementDecl {
-    ElementDecl { name, min_occurs: 1, max_occurs: usize::MAX, content }
+    ElementDecl {
+        name,
+        min_occurs: 1,
+        max_occurs: usize::MAX,
+        content,
+    }
 }
 
 /// Any number of times.
 pub const fn zero_or_more(name: &'static str, content: Content) -> ElementDecl {
-    ElementDecl { name, min_occurs: 0, max_occurs: usize::MAX, content }
+    ElementDecl {
+        name,
+        min_occurs: 0,
+        max_occurs: usize::MAX,
+        content,
+    }
 }
 
 /// At most `max_occurs` times.
 pub const fn up_to(max_occurs: usize, name: &'static str, content: Content) -> ElementDecl {
-    ElementDecl { name, min_occurs: 0, max_occurs, content }
+    ElementDecl {
+        name,
+        min_occurs: 0,
+        max_occurs,
+        content,
+    }
 }
 
 /// An element that does not affect how a payment is executed.
@@ -75,7 +102,12 @@ pub const fn ignored(name: &'static str) -> ElementDecl {
 
 /// An unsupported element.
 pub const fn unsupported(name: &'static str) -> ElementDecl {
-    ElementDecl { name, min_occurs: 0, max_occurs: usize::MAX, content: Content::Unsupported }
+    ElementDecl {
+        name,
+        min_occurs: 0,
+        max_occurs: usize::MAX,
+        content: Content::Unsupported,
+    }
 }
 
 /// Text of at most `max` characters.
@@ -101,7 +133,10 @@ pub struct Validation {
 impl Validation {
     /// Adds an error.
     pub fn push(&mut self, violation: MessageError) {
-        self.by_scope.entry(violation.scope).or_default().push(violation);
+        self.by_scope
+            .entry(violation.scope)
+            .or_default()
+            .push(violation);
     }
 
     /// Removes and returns the errors of a scope.
@@ -117,15 +152,21 @@ impl Validation {
     /// Merges all scopes, for messages accepted or rejected as a whole.
     pub fn into_result(self) -> Result<(), MessageErrors> {
         let mut all = MessageErrors::default();
-        self.by_scope.into_values().for_each(|errors| all.append(errors));
+        self.by_scope
+            .into_values()
+            .for_each(|errors| all.append(errors));
         all.into_result()
     }
 }
 
 /// Validates a tree against a schema and collects all errors.
 pub fn check(root: &Element, schema: &ElementDecl) -> Validation {
-    let mut validator =
-        Validator { path: Vec::new(), batch: None, transfer: None, validation: Validation::default() };
+    let mut validator = Validator {
+        path: Vec::new(),
+        batch: None,
+        transfer: None,
+        validation: Validation::default(),
+    };
     if *root.name == *schema.name {
         validator.element(root, schema, None);
     } else {
@@ -147,17 +188,25 @@ struct Validator<'a> {
 
 impl<'a> Validator<'a> {
     fn report(&mut self, code: MessageErrorCode, detail: String) {
-        let path = self.path.iter().fold(String::new(), |path, (name, number)| match number {
-            Some(number) => format!("{path}/{name}[{number}]"),
-            None => format!("{path}/{name}"),
-        });
+        let path = self
+            .path
+            .iter()
+            .fold(String::new(), |path, (name, number)| match number {
+                Some(number) => format!("{path}/{name}[{number}]"),
+                None => format!("{path}/{name}"),
+            });
         let path = if path.is_empty() { "/".into() } else { path };
         let scope = match (self.batch, self.transfer) {
             (batch, Some(transfer)) => Scope::Transfer(batch.unwrap_or(0), transfer),
             (Some(batch), None) => Scope::Batch(batch),
             (None, None) => Scope::Message,
         };
-        self.validation.push(MessageError { path, code, detail, scope });
+        self.validation.push(MessageError {
+            path,
+            code,
+            detail,
+            scope,
+        });
     }
 
     fn report_at(&mut self, name: &'a str, code: MessageErrorCode, detail: String) {
@@ -185,12 +234,21 @@ impl<'a> Validator<'a> {
 
     fn content(&mut self, element: &'a Element, content: Content) {
         if let Some(name) = element.unknown_attributes.first() {
-            self.report(MessageErrorCode::AttributeUnknown, format!("attribute {}", quote(name)));
+            self.report(
+                MessageErrorCode::AttributeUnknown,
+                format!("attribute {}", quote(name)),
+            );
         }
         if element.currency.is_some()
-            && !matches!(content, Content::Amount { .. } | Content::Ignored | Content::Unsupported)
+            && !matches!(
+                content,
+                Content::Amount { .. } | Content::Ignored | Content::Unsupported
+            )
         {
-            self.report(MessageErrorCode::AttributeUnknown, "attribute \"Ccy\"".into());
+            self.report(
+                MessageErrorCode::AttributeUnknown,
+                "attribute \"Ccy\"".into(),
+            );
         }
         match content {
             Content::Sequence(parts) => {
@@ -213,14 +271,20 @@ impl<'a> Validator<'a> {
             }
             Content::Ignored => {}
             Content::Unsupported => {
-                self.report(MessageErrorCode::ElementUnsupported, "unsupported element".into());
+                self.report(
+                    MessageErrorCode::ElementUnsupported,
+                    "unsupported element".into(),
+                );
             }
         }
     }
 
     fn no_text(&mut self, element: &Element) {
         if element.text.chars().any(|c| !c.is_whitespace()) {
-            self.report(MessageErrorCode::ElementContent, format!("text {}", quote(element.text.trim())));
+            self.report(
+                MessageErrorCode::ElementContent,
+                format!("text {}", quote(element.text.trim())),
+            );
         }
     }
 
@@ -235,7 +299,10 @@ impl<'a> Validator<'a> {
 
     fn amount(&mut self, element: &Element, zero: bool) {
         let Some(currency) = &element.currency else {
-            return self.report(MessageErrorCode::AttributeMissing, "attribute \"Ccy\"".into());
+            return self.report(
+                MessageErrorCode::AttributeMissing,
+                "attribute \"Ccy\"".into(),
+            );
         };
         match amount(&element.text, currency) {
             Err((code, detail)) => self.report(code, detail),
@@ -251,13 +318,20 @@ impl<'a> Validator<'a> {
         let mut reached = 0;
         for child in &element.children {
             let Some(at) = parts.iter().position(|part| *part.name == *child.name) else {
-                self.report_at(&child.name, MessageErrorCode::ElementUnknown, "unknown element".into());
+                self.report_at(
+                    &child.name,
+                    MessageErrorCode::ElementUnknown,
+                    "unknown element".into(),
+                );
                 continue;
             };
             let part = &parts[at];
             counts[at] += 1;
             if counts[at] > part.max_occurs {
-                let detail = format!("occurs {} times; the maximum is {}", counts[at], part.max_occurs);
+                let detail = format!(
+                    "occurs {} times; the maximum is {}",
+                    counts[at], part.max_occurs
+                );
                 self.report_at(&child.name, MessageErrorCode::ElementRepeated, detail);
                 continue;
             }
@@ -281,7 +355,13 @@ impl<'a> Validator<'a> {
     }
 
     fn choice(&mut self, element: &'a Element, parts: &'static [ElementDecl]) {
-        let names = || parts.iter().map(|part| part.name).collect::<Vec<_>>().join(", ");
+        let names = || {
+            parts
+                .iter()
+                .map(|part| part.name)
+                .collect::<Vec<_>>()
+                .join(", ")
+        };
         let [child] = element.children.as_slice() else {
             let code = if element.children.is_empty() {
                 MessageErrorCode::ElementMissing

@@ -18,25 +18,42 @@ pub(crate) struct Totals {
 
 impl Totals {
     /// Empty totals.
-    pub(crate) const NONE: Self = Self { count: 0, sum: Some(ExactDecimal::ZERO) };
+    pub(crate) const NONE: Self = Self {
+        count: 0,
+        sum: Some(ExactDecimal::ZERO),
+    };
 
     /// Sums the amounts at the given path. A control sum ignores currencies.
     pub(crate) fn of<'a>(transfers: impl Iterator<Item = &'a Element>, amount: &[&str]) -> Self {
         transfers.fold(Self::NONE, |totals, transfer| {
             let amount = transfer.text_at(amount).and_then(ExactDecimal::parse);
-            totals.and(Self { count: 1, sum: amount })
+            totals.and(Self {
+                count: 1,
+                sum: amount,
+            })
         })
     }
 
     /// Combines two totals.
     pub(crate) fn and(self, other: Self) -> Self {
         let sum = self.sum.zip(other.sum).and_then(|(a, b)| a.checked_add(b));
-        Self { count: self.count + other.count, sum }
+        Self {
+            count: self.count + other.count,
+            sum,
+        }
     }
 
     /// Checks a header's `NbOfTxs` and `CtrlSum`.
-    pub(crate) fn check(self, header: &Element, path: &str, scope: Scope, validation: &mut Validation) {
-        if let Some(declared) = header.text_at(&["NbOfTxs"]).and_then(|text| text.parse::<u64>().ok())
+    pub(crate) fn check(
+        self,
+        header: &Element,
+        path: &str,
+        scope: Scope,
+        validation: &mut Validation,
+    ) {
+        if let Some(declared) = header
+            .text_at(&["NbOfTxs"])
+            .and_then(|text| text.parse::<u64>().ok())
             && declared != self.count as u64
         {
             let detail = format!("declared {declared} transfers, found {}", self.count);
@@ -66,7 +83,9 @@ impl Totals {
 
 /// Computes the optional control sum; `None` if it exceeds the schema's 18 digits.
 pub(crate) fn sum(amounts: &[ExactDecimal]) -> Option<ExactDecimal> {
-    let sum = amounts.iter().try_fold(ExactDecimal::ZERO, |sum, amount| sum.checked_add(*amount))?;
+    let sum = amounts
+        .iter()
+        .try_fold(ExactDecimal::ZERO, |sum, amount| sum.checked_add(*amount))?;
     sum.is_decimal_number().then_some(sum)
 }
 
@@ -84,7 +103,10 @@ pub(crate) struct SeenIds<'a> {
 impl<'a> SeenIds<'a> {
     /// Creates an empty set for the given `PmtId` children.
     pub(crate) fn new(unique: &'static [&'static str]) -> Self {
-        Self { unique, ids: HashSet::new() }
+        Self {
+            unique,
+            ids: HashSet::new(),
+        }
     }
 
     /// Records a transfer's identifiers. Only the later duplicate is rejected.
@@ -96,7 +118,9 @@ impl<'a> SeenIds<'a> {
         validation: &mut Validation,
     ) {
         for &name in self.unique {
-            let Some(id) = transfer.text_at(&["PmtId", name]) else { continue };
+            let Some(id) = transfer.text_at(&["PmtId", name]) else {
+                continue;
+            };
             if id != NOT_PROVIDED && !self.ids.insert((name, id)) {
                 validation.push(MessageError {
                     path: format!("{path}/PmtId/{name}"),
@@ -118,15 +142,27 @@ pub(crate) fn validate_agents(
     validation: &mut Validation,
 ) {
     for name in names {
-        let Some(Ok(agent)) = parent.child(name).map(Agent::read) else { continue };
+        let Some(Ok(agent)) = parent.child(name).map(Agent::read) else {
+            continue;
+        };
         let path = format!("{path}/{name}/FinInstnId");
         if agent.is_anonymous() {
             let detail = "the agent has no identifier or name".into();
-            validation.push(MessageError { path, code: MessageErrorCode::AgentIdentifier, detail, scope });
+            validation.push(MessageError {
+                path,
+                code: MessageErrorCode::AgentIdentifier,
+                detail,
+                scope,
+            });
         } else if agent.has_malformed_cnaps() {
             let detail = "a CNAPS code must have 12 digits".into();
             let path = format!("{path}/ClrSysMmbId/MmbId");
-            validation.push(MessageError { path, code: MessageErrorCode::AgentIdentifier, detail, scope });
+            validation.push(MessageError {
+                path,
+                code: MessageErrorCode::AgentIdentifier,
+                detail,
+                scope,
+            });
         }
     }
 }
@@ -139,7 +175,10 @@ pub(crate) fn require_elements(
     scope: Scope,
     validation: &mut Validation,
 ) {
-    for names in required.iter().filter(|names| parent.text_at(names).is_none()) {
+    for names in required
+        .iter()
+        .filter(|names| parent.text_at(names).is_none())
+    {
         validation.push(MessageError {
             path: format!("{path}/{}", names.join("/")),
             code: MessageErrorCode::ElementRequired,

@@ -48,7 +48,10 @@ impl Value {
             return Err((MessageErrorCode::ValueEmpty, "the value is empty".into()));
         }
         if text.contains(|c| !is_allowed(c)) {
-            return Err((MessageErrorCode::ValuePattern, "a character that XML does not allow".into()));
+            return Err((
+                MessageErrorCode::ValuePattern,
+                "a character that XML does not allow".into(),
+            ));
         }
         match self {
             Self::Text(max) | Self::External(max) => check_length(text, max),
@@ -57,14 +60,23 @@ impl Value {
                 MessageErrorCode::ValueCode,
                 format!("{} is not one of {}", quote(text), list.join(", ")),
             )),
-            Self::Flag => pattern(matches!(text, "true" | "false" | "1" | "0"), text, "true or false"),
+            Self::Flag => pattern(
+                matches!(text, "true" | "false" | "1" | "0"),
+                text,
+                "true or false",
+            ),
             Self::Count => {
                 let ok = text.len() <= 15 && text.bytes().all(|b| b.is_ascii_digit());
                 pattern(ok, text, "1 to 15 digits")
             }
-            Self::Decimal => ExactDecimal::parse(text).map(|_| ()).ok_or_else(|| not_a_number(text)),
+            Self::Decimal => ExactDecimal::parse(text)
+                .map(|_| ())
+                .ok_or_else(|| not_a_number(text)),
             Self::Date => parse_date(text).map(|_| ()).map_err(|_| not_a_date(text)),
-            Self::DateTime => text.parse::<IsoDateTime>().map(|_| ()).map_err(|_| not_a_date(text)),
+            Self::DateTime => text
+                .parse::<IsoDateTime>()
+                .map(|_| ())
+                .map_err(|_| not_a_date(text)),
             Self::Country => {
                 let ok = text.len() == 2 && text.bytes().all(|b| b.is_ascii_uppercase());
                 pattern(ok, text, "two letters of ISO 3166")
@@ -83,27 +95,44 @@ fn check_length(text: &str, max: usize) -> Result<(), ValueError> {
     if length <= max {
         return Ok(());
     }
-    Err((MessageErrorCode::ValueTooLong, format!("{length} characters exceed the limit of {max}")))
+    Err((
+        MessageErrorCode::ValueTooLong,
+        format!("{length} characters exceed the limit of {max}"),
+    ))
 }
 
 fn pattern(ok: bool, text: &str, expected: &str) -> Result<(), ValueError> {
     if ok {
         Ok(())
     } else {
-        Err((MessageErrorCode::ValuePattern, format!("{} is not {expected}", quote(text))))
+        Err((
+            MessageErrorCode::ValuePattern,
+            format!("{} is not {expected}", quote(text)),
+        ))
     }
 }
 
 fn not_a_number(text: &str) -> ValueError {
-    (MessageErrorCode::ValueNumber, format!("{} is not a number of at most 18 digits", quote(text)))
+    (
+        MessageErrorCode::ValueNumber,
+        format!("{} is not a number of at most 18 digits", quote(text)),
+    )
 }
 
 fn not_a_date(text: &str) -> ValueError {
-    (MessageErrorCode::ValueDate, format!("{} is not a valid date or time", quote(text)))
+    (
+        MessageErrorCode::ValueDate,
+        format!("{} is not a valid date or time", quote(text)),
+    )
 }
 
 pub(crate) fn currency(text: &str) -> Result<Currency, ValueError> {
-    text.parse().map_err(|_| (MessageErrorCode::CurrencyUnknown, format!("currency {}", quote(text))))
+    text.parse().map_err(|_| {
+        (
+            MessageErrorCode::CurrencyUnknown,
+            format!("currency {}", quote(text)),
+        )
+    })
 }
 
 /// Validates an IBAN. Errors never include the account number.
@@ -120,42 +149,57 @@ fn iban(text: &str) -> Result<(), ValueError> {
     if has_check_digits(&head[2..]) && mod_97(body.bytes().chain(head.bytes())) == 1 {
         Ok(())
     } else {
-        Err((MessageErrorCode::AccountCheckDigits, "invalid IBAN check digits".into()))
+        Err((
+            MessageErrorCode::AccountCheckDigits,
+            "invalid IBAN check digits".into(),
+        ))
     }
 }
 
 fn bic(text: &str) -> Result<(), ValueError> {
     let b = text.as_bytes();
     let upper = |b: &u8| b.is_ascii_uppercase() || b.is_ascii_digit();
-    let well_formed =
-        matches!(b.len(), 8 | 11) && b.iter().all(upper) && b[4..6].iter().all(u8::is_ascii_uppercase);
+    let well_formed = matches!(b.len(), 8 | 11)
+        && b.iter().all(upper)
+        && b[4..6].iter().all(u8::is_ascii_uppercase);
     if well_formed {
         Ok(())
     } else {
-        Err((MessageErrorCode::AgentIdentifier, format!("{} is not a BIC", quote(text))))
+        Err((
+            MessageErrorCode::AgentIdentifier,
+            format!("{} is not a BIC", quote(text)),
+        ))
     }
 }
 
 fn lei(text: &str) -> Result<(), ValueError> {
     let b = text.as_bytes();
     let upper = |b: &u8| b.is_ascii_uppercase() || b.is_ascii_digit();
-    let well_formed = b.len() == 20 && b[..18].iter().all(upper) && b[18..].iter().all(u8::is_ascii_digit);
+    let well_formed =
+        b.len() == 20 && b[..18].iter().all(upper) && b[18..].iter().all(u8::is_ascii_digit);
     if well_formed && has_check_digits(&text[18..]) && mod_97(text.bytes()) == 1 {
         Ok(())
     } else {
-        Err((MessageErrorCode::AgentIdentifier, format!("{} is not an LEI", quote(text))))
+        Err((
+            MessageErrorCode::AgentIdentifier,
+            format!("{} is not an LEI", quote(text)),
+        ))
     }
 }
 
 /// Check digits range from 02 to 98; 00, 01 and 99 are congruent to valid values but not allowed.
 fn has_check_digits(digits: &str) -> bool {
-    digits.parse::<u8>().is_ok_and(|digits| (2..=98).contains(&digits))
+    digits
+        .parse::<u8>()
+        .is_ok_and(|digits| (2..=98).contains(&digits))
 }
 
 /// ISO 7064 MOD 97-10, with A = 10 to Z = 35.
 fn mod_97(bytes: impl Iterator<Item = u8>) -> u32 {
     bytes.fold(0, |rest, b| {
-        let value = char::from(b).to_digit(36).expect("the form was checked before");
+        let value = char::from(b)
+            .to_digit(36)
+            .expect("the form was checked before");
         (rest * if value < 10 { 10 } else { 100 } + value) % 97
     })
 }
@@ -176,17 +220,29 @@ pub(crate) fn amount(text: &str, code: &str) -> Result<Money, ValueError> {
     let currency = currency(code)?;
     let number = ExactDecimal::parse(text).ok_or_else(|| not_a_number(text))?;
     if number.coefficient < 0 {
-        return Err((MessageErrorCode::ValueNumber, "amount must not be negative".into()));
+        return Err((
+            MessageErrorCode::ValueNumber,
+            "amount must not be negative".into(),
+        ));
     }
     let written = number.scale;
     if written > u32::from(currency.decimals()) {
-        let detail =
-            format!("{} has {written} decimals, {currency} has {}", quote(text), currency.decimals());
+        let detail = format!(
+            "{} has {written} decimals, {currency} has {}",
+            quote(text),
+            currency.decimals()
+        );
         return Err((MessageErrorCode::AmountDecimals, detail));
     }
-    let minor = number.at_scale(u32::from(currency.decimals())).and_then(|minor| i64::try_from(minor).ok());
-    let minor =
-        minor.ok_or_else(|| (MessageErrorCode::AmountRange, format!("{} {currency}", quote(text))))?;
+    let minor = number
+        .at_scale(u32::from(currency.decimals()))
+        .and_then(|minor| i64::try_from(minor).ok());
+    let minor = minor.ok_or_else(|| {
+        (
+            MessageErrorCode::AmountRange,
+            format!("{} {currency}", quote(text)),
+        )
+    })?;
     Ok(Money::new(minor, currency))
 }
 
@@ -210,7 +266,10 @@ const DIGITS_MAX: usize = 18;
 
 impl ExactDecimal {
     /// Zero.
-    pub(crate) const ZERO: Self = Self { coefficient: 0, scale: 0 };
+    pub(crate) const ZERO: Self = Self {
+        coefficient: 0,
+        scale: 0,
+    };
 
     /// Parses an XML Schema decimal with at most 18 significant digits.
     pub(crate) fn parse(text: &str) -> Option<Self> {
@@ -221,21 +280,32 @@ impl ExactDecimal {
         };
         let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
         let all_digits = |s: &str| s.bytes().all(|b| b.is_ascii_digit());
-        if (whole.is_empty() && fraction.is_empty()) || !all_digits(whole) || !all_digits(fraction) {
+        if (whole.is_empty() && fraction.is_empty()) || !all_digits(whole) || !all_digits(fraction)
+        {
             return None;
         }
-        let (whole, fraction) = (whole.trim_start_matches('0'), fraction.trim_end_matches('0'));
+        let (whole, fraction) = (
+            whole.trim_start_matches('0'),
+            fraction.trim_end_matches('0'),
+        );
         if whole.len() + fraction.len() > DIGITS_MAX || fraction.len() > SCALE_MAX {
             return None;
         }
         let magnitude = format!("0{whole}{fraction}").parse::<i128>().ok()?;
         let scale = u32::try_from(fraction.len()).ok()?;
-        Some(Self { coefficient: if negative { -magnitude } else { magnitude }, scale })
+        Some(Self {
+            coefficient: if negative { -magnitude } else { magnitude },
+            scale,
+        })
     }
 
     /// The value of an amount.
     pub(crate) fn of(money: Money) -> Self {
-        Self { coefficient: money.minor.into(), scale: money.currency.decimals().into() }.normalize()
+        Self {
+            coefficient: money.minor.into(),
+            scale: money.currency.decimals().into(),
+        }
+        .normalize()
     }
 
     /// Adds two decimals; `None` beyond 38 digits.
@@ -247,7 +317,10 @@ impl ExactDecimal {
 
     /// Absolute value.
     pub(crate) fn magnitude(self) -> Self {
-        Self { coefficient: self.coefficient.abs(), ..self }
+        Self {
+            coefficient: self.coefficient.abs(),
+            ..self
+        }
     }
 
     /// True if it is a `DecimalNumber`: has at most 18 digits.
@@ -257,12 +330,16 @@ impl ExactDecimal {
 
     /// Returns the coefficient at an equal or larger scale.
     fn at_scale(self, scale: u32) -> Option<i128> {
-        self.coefficient.checked_mul(10_i128.checked_pow(scale.checked_sub(self.scale)?)?)
+        self.coefficient
+            .checked_mul(10_i128.checked_pow(scale.checked_sub(self.scale)?)?)
     }
 
     fn normalize(mut self) -> Self {
         while self.scale > 0 && self.coefficient % 10 == 0 {
-            self = Self { coefficient: self.coefficient / 10, scale: self.scale - 1 };
+            self = Self {
+                coefficient: self.coefficient / 10,
+                scale: self.scale - 1,
+            };
         }
         self
     }
@@ -271,10 +348,18 @@ impl ExactDecimal {
 impl std::fmt::Display for ExactDecimal {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let scale = self.scale as usize;
-        let digits = format!("{:0>width$}", self.coefficient.unsigned_abs(), width = scale + 1);
+        let digits = format!(
+            "{:0>width$}",
+            self.coefficient.unsigned_abs(),
+            width = scale + 1
+        );
         let (whole, fraction) = digits.split_at(digits.len() - scale);
         let sign = if self.coefficient < 0 { "-" } else { "" };
-        write!(f, "{sign}{whole}{}{fraction}", if scale == 0 { "" } else { "." })
+        write!(
+            f,
+            "{sign}{whole}{}{fraction}",
+            if scale == 0 { "" } else { "." }
+        )
     }
 }
 
@@ -311,21 +396,49 @@ mod tests {
             (Value::Text(4), "a\u{1}", MessageErrorCode::ValuePattern),
             (Value::External(4), "SALARY", MessageErrorCode::ValueTooLong),
             (Value::Code(&["TRF"]), "CHK", MessageErrorCode::ValueCode),
-            (Value::Count, "0000000000000001", MessageErrorCode::ValuePattern),
+            (
+                Value::Count,
+                "0000000000000001",
+                MessageErrorCode::ValuePattern,
+            ),
             (Value::Count, "-1", MessageErrorCode::ValuePattern),
-            (Value::Decimal, "1234567890123456789", MessageErrorCode::ValueNumber),
+            (
+                Value::Decimal,
+                "1234567890123456789",
+                MessageErrorCode::ValueNumber,
+            ),
             (Value::Decimal, "1e3", MessageErrorCode::ValueNumber),
             (Value::Decimal, ".", MessageErrorCode::ValueNumber),
             (Value::Country, "cn", MessageErrorCode::ValuePattern),
             (Value::Currency, "XXX", MessageErrorCode::CurrencyUnknown),
-            (Value::Iban, "GB28NWBK60161331926819", MessageErrorCode::AccountCheckDigits),
+            (
+                Value::Iban,
+                "GB28NWBK60161331926819",
+                MessageErrorCode::AccountCheckDigits,
+            ),
             (Value::Iban, "GB29", MessageErrorCode::ValuePattern),
             // 99 is congruent to the correct check digits 02, but out of range.
-            (Value::Iban, "GB99NWBK000019", MessageErrorCode::AccountCheckDigits),
-            (Value::Iban, "ＧＢ29NWBK60161331926819", MessageErrorCode::ValuePattern),
+            (
+                Value::Iban,
+                "GB99NWBK000019",
+                MessageErrorCode::AccountCheckDigits,
+            ),
+            (
+                Value::Iban,
+                "ＧＢ29NWBK60161331926819",
+                MessageErrorCode::ValuePattern,
+            ),
             (Value::Bic, "PCBCCNB", MessageErrorCode::AgentIdentifier),
-            (Value::Lei, "506700GE1G29325QX364", MessageErrorCode::AgentIdentifier),
-            (Value::Uetr, "00000000-0000-1000-8000-000000000001", MessageErrorCode::ValuePattern),
+            (
+                Value::Lei,
+                "506700GE1G29325QX364",
+                MessageErrorCode::AgentIdentifier,
+            ),
+            (
+                Value::Uetr,
+                "00000000-0000-1000-8000-000000000001",
+                MessageErrorCode::ValuePattern,
+            ),
         ];
         for (value, text, code) in bad {
             assert_eq!(value.check(text).unwrap_err().0, code, "{value:?} {text}");
@@ -334,9 +447,12 @@ mod tests {
 
     #[test]
     fn parses_amounts_exactly() {
-        for (text, code, minor) in
-            [("10.5", "CNY", 1050), ("0.01000", "CNY", 1), ("7", "JPY", 7), ("1.005", "KWD", 1005)]
-        {
+        for (text, code, minor) in [
+            ("10.5", "CNY", 1050),
+            ("0.01000", "CNY", 1),
+            ("7", "JPY", 7),
+            ("1.005", "KWD", 1005),
+        ] {
             assert_eq!(amount(text, code).unwrap().minor, minor, "{text} {code}");
         }
         for (text, code, violation) in [
@@ -348,7 +464,11 @@ mod tests {
             ("999999999999999999", "CNY", MessageErrorCode::AmountRange),
             ("1", "ABC", MessageErrorCode::CurrencyUnknown),
         ] {
-            assert_eq!(amount(text, code).unwrap_err().0, violation, "{text} {code}");
+            assert_eq!(
+                amount(text, code).unwrap_err().0,
+                violation,
+                "{text} {code}"
+            );
         }
     }
 

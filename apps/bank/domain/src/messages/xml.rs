@@ -59,12 +59,18 @@ impl Element {
 
     /// An element with a text.
     pub fn leaf(name: &str, text: impl Into<String>) -> Self {
-        Self { text: text.into(), ..Self::new(name) }
+        Self {
+            text: text.into(),
+            ..Self::new(name)
+        }
     }
 
     /// An element with children.
     pub fn with(name: &str, children: Vec<Self>) -> Self {
-        Self { children, ..Self::new(name) }
+        Self {
+            children,
+            ..Self::new(name)
+        }
     }
 
     /// The first child of that name.
@@ -74,7 +80,9 @@ impl Element {
 
     /// The children of that name, in order.
     pub fn children_named<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Self> {
-        self.children.iter().filter(move |child| *child.name == *name)
+        self.children
+            .iter()
+            .filter(move |child| *child.name == *name)
     }
 
     /// Counts descendants with the given name.
@@ -90,7 +98,9 @@ impl Element {
 
     /// The text at the end of a path of names.
     pub fn text_at(&self, path: &[&str]) -> Option<&str> {
-        let end = path.iter().try_fold(self, |element, name| element.child(name))?;
+        let end = path
+            .iter()
+            .try_fold(self, |element, name| element.child(name))?;
         Some(&end.text)
     }
 }
@@ -99,7 +109,11 @@ impl Element {
 impl std::fmt::Debug for Element {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "<{}>", self.name)?;
-        if self.children.is_empty() { Ok(()) } else { f.debug_list().entries(&self.children).finish() }
+        if self.children.is_empty() {
+            Ok(())
+        } else {
+            f.debug_list().entries(&self.children).finish()
+        }
     }
 }
 
@@ -133,16 +147,21 @@ fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, MessageErrors> {
     let invalid = |detail| xml_error(MessageErrorCode::XmlEncoding, detail);
     let declared = || {
         let head = String::from_utf8_lossy(&bytes[..bytes.len().min(DECLARATION_BYTES_MAX)]);
-        let declaration = head.strip_prefix("<?xml").and_then(|rest| rest.split("?>").next());
-        let Some(label) = declaration.and_then(|it| it.split_once("encoding")?.1.split(['"', '\'']).nth(1))
+        let declaration = head
+            .strip_prefix("<?xml")
+            .and_then(|rest| rest.split("?>").next());
+        let Some(label) =
+            declaration.and_then(|it| it.split_once("encoding")?.1.split(['"', '\'']).nth(1))
         else {
             return Ok(UTF_8);
         };
         // A declaration that is readable as ASCII is not in UTF-16, whatever it states.
-        let encoding = Encoding::for_label_no_replacement(label.as_bytes()).map(Encoding::output_encoding);
+        let encoding =
+            Encoding::for_label_no_replacement(label.as_bytes()).map(Encoding::output_encoding);
         encoding.ok_or_else(|| invalid(format!("the encoding {} is unknown", quote(label))))
     };
-    let (encoding, mark) = Encoding::for_bom(bytes).map_or_else(|| declared().map(|it| (it, 0)), Ok)?;
+    let (encoding, mark) =
+        Encoding::for_bom(bytes).map_or_else(|| declared().map(|it| (it, 0)), Ok)?;
     let text = encoding.decode_without_bom_handling_and_without_replacement(&bytes[mark..]);
     text.ok_or_else(|| invalid(format!("the bytes are not valid {}", encoding.name())))
 }
@@ -153,11 +172,20 @@ pub(crate) fn is_allowed(c: char) -> bool {
 }
 
 fn xml_error(code: MessageErrorCode, detail: String) -> MessageErrors {
-    MessageError { path: "/".into(), code, detail, scope: Scope::Message }.into()
+    MessageError {
+        path: "/".into(),
+        code,
+        detail,
+        scope: Scope::Message,
+    }
+    .into()
 }
 
 fn malformed(error: impl std::fmt::Display) -> MessageErrors {
-    xml_error(MessageErrorCode::XmlMalformed, error.to_string().chars().take(DETAIL_CHARS_MAX).collect())
+    xml_error(
+        MessageErrorCode::XmlMalformed,
+        error.to_string().chars().take(DETAIL_CHARS_MAX).collect(),
+    )
 }
 
 /// Parser state.
@@ -194,10 +222,15 @@ impl Parser {
                     self.text(c.encode_utf8(&mut [0; 4]))?;
                 }
                 Event::Decl(declaration) if first => check_declaration(&declaration)?,
-                Event::Decl(_) => return Err(malformed("an XML declaration that is not at the beginning")),
+                Event::Decl(_) => {
+                    return Err(malformed("an XML declaration that is not at the beginning"));
+                }
                 Event::Comment(_) | Event::PI(_) => {}
                 Event::DocType(_) => {
-                    return Err(xml_error(MessageErrorCode::XmlForbidden, "a document type".into()));
+                    return Err(xml_error(
+                        MessageErrorCode::XmlForbidden,
+                        "a document type".into(),
+                    ));
                 }
                 Event::Eof => break,
             }
@@ -208,11 +241,18 @@ impl Parser {
                 Err(malformed("the document ends before its root element does"))
             }
             (Some(root), Some(namespace)) => Ok(Document { namespace, root }),
-            _ => Err(xml_error(MessageErrorCode::MessageUnexpected, "there is no element Document".into())),
+            _ => Err(xml_error(
+                MessageErrorCode::MessageUnexpected,
+                "there is no element Document".into(),
+            )),
         }
     }
 
-    fn begin(&mut self, resolved: &ResolveResult<'_>, start: &BytesStart<'_>) -> Result<(), MessageErrors> {
+    fn begin(
+        &mut self,
+        resolved: &ResolveResult<'_>,
+        start: &BytesStart<'_>,
+    ) -> Result<(), MessageErrors> {
         self.elements += 1;
         if self.elements > ELEMENTS_MAX {
             return Err(xml_error(
@@ -229,14 +269,19 @@ impl Parser {
         let local = start.local_name();
         let name = local.into_inner();
         if self.open.is_empty() {
-            if self.elements > 1 && self.envelopes == 0 || self.root.is_some() && name == "Document" {
+            if self.elements > 1 && self.envelopes == 0 || self.root.is_some() && name == "Document"
+            {
                 return Err(malformed("a second root element or document"));
             }
             if name != "Document" {
                 self.envelopes += 1;
                 return Ok(());
             }
-        } else if self.open.last().is_some_and(|parent| &*parent.name == "Envlp") {
+        } else if self
+            .open
+            .last()
+            .is_some_and(|parent| &*parent.name == "Envlp")
+        {
             self.skipped += 1;
             return Ok(());
         }
@@ -260,9 +305,14 @@ impl Parser {
             }
             let attribute = attribute.map_err(malformed)?;
             let key = attribute.key.into_inner();
-            let value = attribute.normalized_value(XmlVersion::Implicit1_0).map_err(malformed)?;
+            let value = attribute
+                .normalized_value(XmlVersion::Implicit1_0)
+                .map_err(malformed)?;
             if let Some(c) = value.chars().find(|c| !is_allowed(*c) || *c == '<') {
-                return Err(malformed(format!("character {:#x} in an attribute", u32::from(c))));
+                return Err(malformed(format!(
+                    "character {:#x} in an attribute",
+                    u32::from(c)
+                )));
             }
             let harmless = key == "xmlns"
                 || key.starts_with("xmlns:")
@@ -287,7 +337,10 @@ impl Parser {
                 None => self.root = Some(element),
             }
         } else {
-            self.envelopes = self.envelopes.checked_sub(1).ok_or_else(|| malformed("unmatched end tag"))?;
+            self.envelopes = self
+                .envelopes
+                .checked_sub(1)
+                .ok_or_else(|| malformed("unmatched end tag"))?;
         }
         Ok(())
     }
@@ -316,7 +369,10 @@ fn resolve(reference: &BytesRef<'_>) -> Result<char, MessageErrors> {
         return if is_allowed(c) {
             Ok(c)
         } else {
-            Err(malformed(format!("a reference to character {:#x}", u32::from(c))))
+            Err(malformed(format!(
+                "a reference to character {:#x}",
+                u32::from(c)
+            )))
         };
     }
     match &**reference {
@@ -325,7 +381,10 @@ fn resolve(reference: &BytesRef<'_>) -> Result<char, MessageErrors> {
         "amp" => Ok('&'),
         "apos" => Ok('\''),
         "quot" => Ok('"'),
-        other => Err(xml_error(MessageErrorCode::XmlForbidden, format!("the entity {}", quote(other)))),
+        other => Err(xml_error(
+            MessageErrorCode::XmlForbidden,
+            format!("the entity {}", quote(other)),
+        )),
     }
 }
 

@@ -85,9 +85,16 @@ impl AccountOwner {
         branch: BranchId,
         holders: Vec<PartyId>,
     ) -> Result<Self, HoldersError> {
-        let each_once = holders.iter().enumerate().all(|(at, holder)| !holders[..at].contains(holder));
+        let each_once = holders
+            .iter()
+            .enumerate()
+            .all(|(at, holder)| !holders[..at].contains(holder));
         if (1..=HOLDERS_MAX).contains(&holders.len()) && each_once {
-            Ok(Self { member, branch, holders })
+            Ok(Self {
+                member,
+                branch,
+                holders,
+            })
         } else {
             Err(HoldersError)
         }
@@ -95,7 +102,11 @@ impl AccountOwner {
 
     /// An internal (house) account, such as cash, clearing or income.
     pub fn house(member: MemberId, branch: BranchId) -> Self {
-        Self { member, branch, holders: Vec::new() }
+        Self {
+            member,
+            branch,
+            holders: Vec::new(),
+        }
     }
 
     /// The parties; none for the bank's own accounts.
@@ -121,7 +132,10 @@ mod tests {
         for bad in ["", "-a", "a-", "A", "眉山", "a b", &"x".repeat(33)] {
             assert!(BranchId::new(bad).is_err(), "{bad}");
         }
-        let (member, branch) = (MemberId::new("meishan").unwrap(), BranchId::new("1").unwrap());
+        let (member, branch) = (
+            MemberId::new("meishan").unwrap(),
+            BranchId::new("1").unwrap(),
+        );
         let party = |n: u32| PartyId::new(format!("C-{n}")).unwrap();
         let of = |holders| AccountOwner::customers(member.clone(), branch.clone(), holders);
         assert!(of(vec![party(1), party(2)]).is_ok());

@@ -7,12 +7,19 @@ const HIDDEN: char = '*';
 pub fn number(number: &str) -> String {
     let count = number.chars().count();
     let shown = if count > 8 { 4 } else { 0 };
-    number.chars().enumerate().map(|(at, c)| if at + shown < count { HIDDEN } else { c }).collect()
+    number
+        .chars()
+        .enumerate()
+        .map(|(at, c)| if at + shown < count { HIDDEN } else { c })
+        .collect()
 }
 
 /// Masks all but the first character, the Chinese family name: `王**`.
 pub fn name(name: &str) -> String {
-    name.chars().enumerate().map(|(at, c)| if at == 0 { c } else { HIDDEN }).collect()
+    name.chars()
+        .enumerate()
+        .map(|(at, c)| if at == 0 { c } else { HIDDEN })
+        .collect()
 }
 
 #[cfg(test)]

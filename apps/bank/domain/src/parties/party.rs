@@ -30,7 +30,9 @@ pub enum PartyError {
     #[error("a customer ID must have 1 to 32 characters of A-Z, a-z, 0-9 and '-'")]
     Id,
     /// Malformed name.
-    #[error("a name must have 1 to {NAME_CHARS_MAX} characters, without padding or control characters")]
+    #[error(
+        "a name must have 1 to {NAME_CHARS_MAX} characters, without padding or control characters"
+    )]
     Name,
     /// The document type does not match the party type.
     #[error(
@@ -52,8 +54,13 @@ impl PartyId {
     /// Validates the format.
     pub fn new(id: impl Into<String>) -> Result<Self, PartyError> {
         let id = id.into();
-        let ok = (1..=32).contains(&id.len()) && id.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
-        if ok { Ok(Self(id)) } else { Err(PartyError::Id) }
+        let ok = (1..=32).contains(&id.len())
+            && id.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
+        if ok {
+            Ok(Self(id))
+        } else {
+            Err(PartyError::Id)
+        }
     }
 
     /// The number as text.
@@ -78,7 +85,11 @@ impl Name {
         let ok = (1..=NAME_CHARS_MAX).contains(&name.chars().count())
             && name.trim() == name
             && !name.chars().any(char::is_control);
-        if ok { Ok(Self(name)) } else { Err(PartyError::Name) }
+        if ok {
+            Ok(Self(name))
+        } else {
+            Err(PartyError::Name)
+        }
     }
 
     /// The unmasked name, for statements and messages. Must not be logged.
@@ -134,7 +145,9 @@ pub enum PartyKind {
 impl fmt::Debug for PartyKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Person { incapable: true, .. } => f.write_str("Person (incapable)"),
+            Self::Person {
+                incapable: true, ..
+            } => f.write_str("Person (incapable)"),
             Self::Person { .. } => f.write_str("Person"),
             Self::Company => f.write_str("Company"),
         }
@@ -152,23 +165,41 @@ pub struct Party {
 
 impl Party {
     /// Creates a party with its first document. The date of birth must match a resident identity number.
-    pub fn new(id: PartyId, name: Name, kind: PartyKind, document: KycDocument) -> Result<Self, PartyError> {
-        let mut party = Self { id, name, kind, documents: Vec::new() };
+    pub fn new(
+        id: PartyId,
+        name: Name,
+        kind: PartyKind,
+        document: KycDocument,
+    ) -> Result<Self, PartyError> {
+        let mut party = Self {
+            id,
+            name,
+            kind,
+            documents: Vec::new(),
+        };
         party.add_document(document)?;
         Ok(party)
     }
 
     /// Validates and adds a document.
     pub fn add_document(&mut self, document: KycDocument) -> Result<(), PartyError> {
-        if document.valid_until.is_some_and(|until| until < document.valid_from) {
+        if document
+            .valid_until
+            .is_some_and(|until| until < document.valid_from)
+        {
             return Err(PartyError::Validity);
         }
         match (&self.kind, &document.document) {
-            (PartyKind::Person { born, .. }, IdentityDocument::Resident(id)) if id.born() != *born => {
+            (PartyKind::Person { born, .. }, IdentityDocument::Resident(id))
+                if id.born() != *born =>
+            {
                 return Err(PartyError::Birth);
             }
             (PartyKind::Person { .. }, IdentityDocument::CreditCode(_))
-            | (PartyKind::Company, IdentityDocument::Resident(_) | IdentityDocument::Passport { .. }) => {
+            | (
+                PartyKind::Company,
+                IdentityDocument::Resident(_) | IdentityDocument::Passport { .. },
+            ) => {
                 return Err(PartyError::Document);
             }
             _ => {}
@@ -202,10 +233,13 @@ impl Party {
 
     /// A company's credit code, if it has one.
     pub fn credit_code(&self) -> Option<&CreditCode> {
-        self.documents.iter().rev().find_map(|held| match &held.document {
-            IdentityDocument::CreditCode(code) => Some(code),
-            _ => None,
-        })
+        self.documents
+            .iter()
+            .rev()
+            .find_map(|held| match &held.document {
+                IdentityDocument::CreditCode(code) => Some(code),
+                _ => None,
+            })
     }
 
     /// True if any document is valid on `day`. See also [`DOCUMENT_GRACE_DAYS`].
@@ -215,7 +249,9 @@ impl Party {
 
     /// Age in completed years; `None` for companies.
     pub fn age_on(&self, day: Date) -> Option<i16> {
-        let PartyKind::Person { born, .. } = &self.kind else { return None };
+        let PartyKind::Person { born, .. } = &self.kind else {
+            return None;
+        };
         let before_birthday = (day.month(), day.day()) < (born.month(), born.day());
         Some(day.year() - born.year() - i16::from(before_birthday))
     }
@@ -247,8 +283,16 @@ mod tests {
     }
 
     fn person(born: Date, document: KycDocument) -> Result<Party, PartyError> {
-        let kind = PartyKind::Person { born, incapable: false };
-        Party::new(PartyId::new("C-1").unwrap(), Name::new("王小丫").unwrap(), kind, document)
+        let kind = PartyKind::Person {
+            born,
+            incapable: false,
+        };
+        Party::new(
+            PartyId::new("C-1").unwrap(),
+            Name::new("王小丫").unwrap(),
+            kind,
+            document,
+        )
     }
 
     #[test]
@@ -259,8 +303,20 @@ mod tests {
         assert!(!party.has_valid_document(date(2030, 1, 1)));
         assert_eq!(person(date(1950, 1, 1), card()), Err(PartyError::Birth));
         let code = IdentityDocument::CreditCode(CreditCode::parse("91350100M000100Y43").unwrap());
-        assert_eq!(person(born, KycDocument { document: code, ..card() }), Err(PartyError::Document));
-        let inverse = KycDocument { valid_until: Some(date(2009, 1, 1)), ..card() };
+        assert_eq!(
+            person(
+                born,
+                KycDocument {
+                    document: code,
+                    ..card()
+                }
+            ),
+            Err(PartyError::Document)
+        );
+        let inverse = KycDocument {
+            valid_until: Some(date(2009, 1, 1)),
+            ..card()
+        };
         assert_eq!(person(born, inverse), Err(PartyError::Validity));
         let company = Party::new(
             PartyId::new("C-2").unwrap(),
@@ -295,7 +351,14 @@ mod tests {
             (date(2008, 2, 29), date(2026, 3, 1), 18),
         ] {
             let passport = IdentityDocument::passport("E12345678", "CN").unwrap();
-            let party = person(born, KycDocument { document: passport, ..card() }).unwrap();
+            let party = person(
+                born,
+                KycDocument {
+                    document: passport,
+                    ..card()
+                },
+            )
+            .unwrap();
             assert_eq!(party.age_on(day), Some(age), "{born} {day}");
             assert_eq!(party.has_legal_capacity(day), age >= 18);
         }

@@ -49,7 +49,13 @@ pub enum PartyTransition {
 
 impl PartyState {
     /// All variants.
-    pub const ALL: [Self; 5] = [Self::Pending, Self::Active, Self::Suspended, Self::Ended, Self::Closed];
+    pub const ALL: [Self; 5] = [
+        Self::Pending,
+        Self::Active,
+        Self::Suspended,
+        Self::Ended,
+        Self::Closed,
+    ];
 
     /// Name used in the documentation table.
     pub fn name(self) -> &'static str {
@@ -91,12 +97,13 @@ impl PartyState {
     /// Returns the next state; `None` if the transition is invalid.
     pub fn transition(self, step: PartyTransition) -> Option<Self> {
         match (self, step) {
-            (Self::Pending, PartyTransition::Verify) | (Self::Suspended, PartyTransition::Resume) => {
-                Some(Self::Active)
-            }
+            (Self::Pending, PartyTransition::Verify)
+            | (Self::Suspended, PartyTransition::Resume) => Some(Self::Active),
             (Self::Active | Self::Suspended, PartyTransition::Suspend) => Some(Self::Suspended),
             (Self::Active | Self::Suspended, PartyTransition::End) => Some(Self::Ended),
-            (Self::Pending | Self::Active | Self::Ended, PartyTransition::Close) => Some(Self::Closed),
+            (Self::Pending | Self::Active | Self::Ended, PartyTransition::Close) => {
+                Some(Self::Closed)
+            }
             _ => None,
         }
     }

@@ -134,13 +134,17 @@ pub fn validate_relation(
         RelationKind::LegalRepresentative | RelationKind::BeneficialOwner { .. } if !of_company => {
             return Err(Error::NotACompany);
         }
-        RelationKind::AuthorisedSignatory if !of_company && !subject.has_legal_capacity(relation.from) => {
+        RelationKind::AuthorisedSignatory
+            if !of_company && !subject.has_legal_capacity(relation.from) =>
+        {
             return Err(Error::GrantorNotCapable);
         }
         RelationKind::Guardian if of_company || subject.has_legal_capacity(relation.from) => {
             return Err(Error::NotAWard);
         }
-        RelationKind::BeneficialOwner { share_bp } if share_bp != 0 && share_bp < BENEFICIAL_SHARE_MIN => {
+        RelationKind::BeneficialOwner { share_bp }
+            if share_bp != 0 && share_bp < BENEFICIAL_SHARE_MIN =>
+        {
             return Err(Error::ShareTooSmall);
         }
         _ => {}
@@ -149,8 +153,9 @@ pub fn validate_relation(
 }
 
 fn check_conflicts(relation: &Relation, existing: &[Relation]) -> Result<(), RelationError> {
-    let overlapping =
-        existing.iter().filter(|other| other.subject == relation.subject && other.overlaps(relation));
+    let overlapping = existing
+        .iter()
+        .filter(|other| other.subject == relation.subject && other.overlaps(relation));
     let mut shares = 0_u32;
     for other in overlapping {
         match (other.kind, relation.kind) {
@@ -173,7 +178,9 @@ fn check_conflicts(relation: &Relation, existing: &[Relation]) -> Result<(), Rel
         }
     }
     match relation.kind {
-        RelationKind::BeneficialOwner { share_bp } if shares + u32::from(share_bp) > FULL_OWNERSHIP_BP => {
+        RelationKind::BeneficialOwner { share_bp }
+            if shares + u32::from(share_bp) > FULL_OWNERSHIP_BP =>
+        {
             Err(RelationError::SharesExceedTotal)
         }
         _ => Ok(()),
@@ -200,7 +207,9 @@ pub enum KycGap {
 /// Returns the unmet KYC requirements; empty if the party can be activated.
 pub fn kyc_gaps(party: &Party, relations: &[Relation], day: Date) -> Vec<KycGap> {
     let has = |expected: fn(RelationKind) -> bool| {
-        relations.iter().any(|r| r.subject == *party.id() && r.is_effective_on(day) && expected(r.kind))
+        relations
+            .iter()
+            .any(|r| r.subject == *party.id() && r.is_effective_on(day) && expected(r.kind))
     };
     let mut missing = Vec::new();
     if !party.has_valid_document(day) {

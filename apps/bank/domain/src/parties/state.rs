@@ -82,7 +82,13 @@ pub enum Lifecycle {
 
 impl Lifecycle {
     /// All variants.
-    pub const ALL: [Self; 5] = [Self::Pending, Self::Active, Self::Dormant, Self::Closing, Self::Closed];
+    pub const ALL: [Self; 5] = [
+        Self::Pending,
+        Self::Active,
+        Self::Dormant,
+        Self::Closing,
+        Self::Closed,
+    ];
 
     /// Name used in the documentation table.
     pub fn name(self) -> &'static str {
@@ -145,8 +151,14 @@ pub enum LifecycleTransition {
 
 impl LifecycleTransition {
     /// All variants.
-    pub const ALL: [Self; 6] =
-        [Self::Release, Self::FallDormant, Self::Revive, Self::GiveNotice, Self::WithdrawNotice, Self::Close];
+    pub const ALL: [Self; 6] = [
+        Self::Release,
+        Self::FallDormant,
+        Self::Revive,
+        Self::GiveNotice,
+        Self::WithdrawNotice,
+        Self::Close,
+    ];
 
     /// Name used in the documentation table.
     pub fn name(self) -> &'static str {
@@ -195,7 +207,9 @@ impl BlockScope {
             AccountAction::Debit | AccountAction::Fee | AccountAction::ReversalOut => {
                 matches!(self, Self::Debits | Self::All)
             }
-            AccountAction::Credit | AccountAction::ReversalIn => matches!(self, Self::Credits | Self::All),
+            AccountAction::Credit | AccountAction::ReversalIn => {
+                matches!(self, Self::Credits | Self::All)
+            }
         }
     }
 }
@@ -299,7 +313,10 @@ pub struct AccountState {
 impl AccountState {
     /// Creates the state of a new account.
     pub fn opened() -> Self {
-        Self { lifecycle: Lifecycle::Pending, blocks: Vec::new() }
+        Self {
+            lifecycle: Lifecycle::Pending,
+            blocks: Vec::new(),
+        }
     }
 
     /// Restores a stored state.
@@ -323,8 +340,10 @@ impl AccountState {
             return Err(StateError::NotPermitted(self.lifecycle, action));
         }
         let mut frozen: Option<Money> = None;
-        for block in
-            self.blocks.iter().filter(|block| block.is_effective_on(day) && block.scope.forbids(action))
+        for block in self
+            .blocks
+            .iter()
+            .filter(|block| block.is_effective_on(day) && block.scope.forbids(action))
         {
             match block.amount {
                 Some(amount) if action != AccountAction::Closing => {
@@ -334,7 +353,13 @@ impl AccountState {
                         None => amount,
                     });
                 }
-                _ => return Err(StateError::Blocked { id: block.id, scope: block.scope, action }),
+                _ => {
+                    return Err(StateError::Blocked {
+                        id: block.id,
+                        scope: block.scope,
+                        action,
+                    });
+                }
             }
         }
         Ok(frozen)
@@ -348,7 +373,9 @@ impl AccountState {
         balance: Money,
         day: Date,
     ) -> Result<(), StateError> {
-        let Some(frozen) = self.permits(action, day)? else { return Ok(()) };
+        let Some(frozen) = self.permits(action, day)? else {
+            return Ok(());
+        };
         if balance.checked_sub(amount)?.checked_sub(frozen)?.minor < 0 {
             return Err(StateError::FundsFrozen(frozen));
         }
@@ -367,8 +394,12 @@ impl AccountState {
             | (Lifecycle::Dormant, LifecycleTransition::Revive)
             | (Lifecycle::Closing, LifecycleTransition::WithdrawNotice) => Lifecycle::Active,
             (Lifecycle::Active, LifecycleTransition::FallDormant) => Lifecycle::Dormant,
-            (Lifecycle::Active | Lifecycle::Dormant, LifecycleTransition::GiveNotice) => Lifecycle::Closing,
-            (Lifecycle::Pending | Lifecycle::Closing, LifecycleTransition::Close) => Lifecycle::Closed,
+            (Lifecycle::Active | Lifecycle::Dormant, LifecycleTransition::GiveNotice) => {
+                Lifecycle::Closing
+            }
+            (Lifecycle::Pending | Lifecycle::Closing, LifecycleTransition::Close) => {
+                Lifecycle::Closed
+            }
             (lifecycle, step) => return Err(StateError::InvalidTransition(lifecycle, step)),
         };
         if next == Lifecycle::Closed {
@@ -429,15 +460,22 @@ impl AccountState {
 
     /// Lifts a block. Fails unless `by` is its originator.
     pub fn lift(&mut self, id: u32, by: BlockReason) -> Result<Block, StateError> {
-        let at = self.blocks.iter().position(|block| block.id == id).ok_or(StateError::BlockNotFound(id))?;
+        let at = self
+            .blocks
+            .iter()
+            .position(|block| block.id == id)
+            .ok_or(StateError::BlockNotFound(id))?;
         if self.blocks[at].reason != by {
-            return Err(StateError::InvalidBlock("only the originator can lift a block"));
+            return Err(StateError::InvalidBlock(
+                "only the originator can lift a block",
+            ));
         }
         Ok(self.blocks.remove(at))
     }
 
     /// True if an active account has been inactive long enough to become dormant.
     pub fn is_idle(&self, last_movement: Date, day: Date) -> bool {
-        self.lifecycle == Lifecycle::Active && (day - last_movement).get_days() >= DORMANT_AFTER_DAYS
+        self.lifecycle == Lifecycle::Active
+            && (day - last_movement).get_days() >= DORMANT_AFTER_DAYS
     }
 }

@@ -81,19 +81,48 @@ impl Accrual {
 
     /// Starts an account's first accrual.
     pub fn open(opening: crate::rules::terms::Opening, currency: Currency) -> Self {
-        Self { exact: Interest::from_minor(opening.carried_minor), ..Self::start(opening.on, currency) }
+        Self {
+            exact: Interest::from_minor(opening.carried_minor),
+            ..Self::start(opening.on, currency)
+        }
     }
 
     /// Restores an accrual from storage.
     pub fn from_parts(parts: AccrualParts, currency: Currency) -> Self {
-        let AccrualParts { from, until, exact, overdraft, minor_days } = parts;
-        Self { currency, from, until, exact, overdraft, minor_days, booked_minor: 0 }
+        let AccrualParts {
+            from,
+            until,
+            exact,
+            overdraft,
+            minor_days,
+        } = parts;
+        Self {
+            currency,
+            from,
+            until,
+            exact,
+            overdraft,
+            minor_days,
+            booked_minor: 0,
+        }
     }
 
     /// Returns the storage representation.
     pub fn parts(&self) -> AccrualParts {
-        let Self { from, until, exact, overdraft, .. } = *self;
-        AccrualParts { from, until, exact, overdraft, minor_days: self.minor_days.clone() }
+        let Self {
+            from,
+            until,
+            exact,
+            overdraft,
+            ..
+        } = *self;
+        AccrualParts {
+            from,
+            until,
+            exact,
+            overdraft,
+            minor_days: self.minor_days.clone(),
+        }
     }
 
     /// Currency.
@@ -119,12 +148,18 @@ impl Accrual {
         resolved: &ResolvedRates<'_>,
     ) -> Result<(), RuleError> {
         if to < self.until {
-            return Err(RuleError::InvalidDateRange { from: self.until, to });
+            return Err(RuleError::InvalidDateRange {
+                from: self.until,
+                to,
+            });
         }
         resolved.check(to)?;
         // Work on a copy so that an error leaves `self` unchanged.
         let mut next = self.clone();
-        let interest_base = resolved.terms.balance_basis.of(Money::zero(self.currency).checked_add(balance)?);
+        let interest_base = resolved
+            .terms
+            .balance_basis
+            .of(Money::zero(self.currency).checked_add(balance)?);
         match resolved.terms.fixing {
             Fixing::SettlementDay if interest_base >= 0 => {
                 next.accumulate_balance(to, interest_base, resolved)?;
@@ -152,14 +187,22 @@ impl Accrual {
         if days != 0 {
             let (rates, overdraft) = resolved.rates(self.until)?;
             let add = |sum: &mut Interest, minor: i128, rate| -> Result<(), RuleError> {
-                *sum = sum.plus(Interest::earned(minor * i128::from(days), rate, terms.day_count.year())?)?;
+                *sum = sum.plus(Interest::earned(
+                    minor * i128::from(days),
+                    rate,
+                    terms.day_count.year(),
+                )?)?;
                 Ok(())
             };
             if interest_base < 0 {
                 add(&mut self.overdraft, -i128::from(interest_base), overdraft)?;
             } else {
                 terms.rate.for_each_tier(interest_base, |tier, minor| {
-                    add(&mut self.exact, minor.into(), *rates.get(tier).ok_or(RuleError::TiersChanged)?)
+                    add(
+                        &mut self.exact,
+                        minor.into(),
+                        *rates.get(tier).ok_or(RuleError::TiersChanged)?,
+                    )
                 })?;
             }
         }
@@ -184,7 +227,9 @@ impl Accrual {
         let waiting = &mut self.minor_days;
         terms.rate.for_each_tier(interest_base, |tier, minor| {
             let sum = waiting.get_mut(tier).ok_or(RuleError::TiersChanged)?;
-            *sum = sum.checked_add(i128::from(minor) * days).ok_or(RuleError::OutOfRange)?;
+            *sum = sum
+                .checked_add(i128::from(minor) * days)
+                .ok_or(RuleError::OutOfRange)?;
             Ok(())
         })?;
         self.until = to;
@@ -206,26 +251,39 @@ impl Accrual {
             return Err(RuleError::TiersChanged);
         }
         let year = resolved.terms.day_count.year();
-        self.minor_days.iter().zip(rates).try_fold(self.exact, |sum, (minor_days, rate)| {
-            sum.plus(Interest::earned(*minor_days, *rate, year)?)
-        })
+        self.minor_days
+            .iter()
+            .zip(rates)
+            .try_fold(self.exact, |sum, (minor_days, rate)| {
+                sum.plus(Interest::earned(*minor_days, *rate, year)?)
+            })
     }
 
     /// Returns the amount to post so that the posted total equals the rounded accrued interest.
     pub fn book(&mut self, on: Date, resolved: &ResolvedRates<'_>) -> Result<Money, RuleError> {
         let rounded = self.value(on, resolved)?.rounded()?;
-        let change = rounded.checked_sub(self.booked_minor).ok_or(RuleError::OutOfRange)?;
+        let change = rounded
+            .checked_sub(self.booked_minor)
+            .ok_or(RuleError::OutOfRange)?;
         self.booked_minor = rounded;
         Ok(Money::new(change, self.currency))
     }
 
     /// Settles through `on` (inclusive); the next period starts the following day.
-    pub fn settle(&mut self, on: Date, resolved: &ResolvedRates<'_>) -> Result<SettledInterest, RuleError> {
+    pub fn settle(
+        &mut self,
+        on: Date,
+        resolved: &ResolvedRates<'_>,
+    ) -> Result<SettledInterest, RuleError> {
         self.settle_until(tomorrow(on)?, on, resolved)
     }
 
     /// Settles on account closure. `on` earns no interest but counts as the settlement day for rate fixing.
-    pub fn close(&mut self, on: Date, resolved: &ResolvedRates<'_>) -> Result<SettledInterest, RuleError> {
+    pub fn close(
+        &mut self,
+        on: Date,
+        resolved: &ResolvedRates<'_>,
+    ) -> Result<SettledInterest, RuleError> {
         self.settle_until(on, on, resolved)
     }
 
@@ -236,7 +294,10 @@ impl Accrual {
         resolved: &ResolvedRates<'_>,
     ) -> Result<SettledInterest, RuleError> {
         if self.until != until {
-            return Err(RuleError::NotAccruedTo { until: self.until, requested: until });
+            return Err(RuleError::NotAccruedTo {
+                until: self.until,
+                requested: until,
+            });
         }
         let value = self.value(rate_date, resolved)?;
         let interest_minor = value.rounded()?;
@@ -258,8 +319,15 @@ impl Accrual {
             Remainder::Carried => exact.minus(Interest::from_minor(settled.minor)),
             Remainder::Dropped => Ok(Interest::ZERO),
         };
-        let (exact, overdraft) = (carried(value, interest)?, carried(self.overdraft, overdraft)?);
-        *self = Self { exact, overdraft, ..Self::start(until, self.currency) };
+        let (exact, overdraft) = (
+            carried(value, interest)?,
+            carried(self.overdraft, overdraft)?,
+        );
+        *self = Self {
+            exact,
+            overdraft,
+            ..Self::start(until, self.currency)
+        };
         Ok(settled)
     }
 }

@@ -16,7 +16,9 @@ const CLOSED_DAYS_MAX: usize = 31;
 ///
 /// Always add to the start date rather than iteratively: 31 January + 2 months is 31 March.
 pub fn add_months(date: Date, months: i32) -> Result<Date, RuleError> {
-    let span = Span::new().try_months(months).map_err(|_| RuleError::OutOfRange)?;
+    let span = Span::new()
+        .try_months(months)
+        .map_err(|_| RuleError::OutOfRange)?;
     date.checked_add(span).map_err(|_| RuleError::OutOfRange)
 }
 
@@ -76,7 +78,11 @@ impl BusinessDays {
     /// True if that day is a business day.
     pub fn is_open(&self, date: Date) -> bool {
         let weekend = matches!(date.weekday(), Weekday::Saturday | Weekday::Sunday);
-        if weekend { self.open.contains(&date) } else { !self.closed.contains(&date) }
+        if weekend {
+            self.open.contains(&date)
+        } else {
+            !self.closed.contains(&date)
+        }
     }
 
     /// Adjusts `date` to a business day under `convention`.
@@ -93,7 +99,11 @@ impl BusinessDays {
             BusinessDayConvention::Preceding => last(),
             BusinessDayConvention::ModifiedFollowing => {
                 let next = next()?;
-                if next.month() == date.month() { Ok(next) } else { last() }
+                if next.month() == date.month() {
+                    Ok(next)
+                } else {
+                    last()
+                }
             }
         }
     }
@@ -137,7 +147,10 @@ mod tests {
             assert_eq!(add_months(from, months), Ok(to), "{from} + {months}");
         }
         assert_eq!(add_months(date(9999, 12, 1), 1), Err(RuleError::OutOfRange));
-        assert_eq!(add_months(date(2024, 1, 1), i32::MAX), Err(RuleError::OutOfRange));
+        assert_eq!(
+            add_months(date(2024, 1, 1), i32::MAX),
+            Err(RuleError::OutOfRange)
+        );
     }
 
     #[test]
@@ -164,9 +177,15 @@ mod tests {
         let adjust = |day, convention| days.adjust(day, convention).unwrap();
         assert_eq!(adjust(date(2025, 10, 4), Following), date(2025, 10, 9));
         assert_eq!(adjust(date(2025, 10, 4), Preceding), date(2025, 9, 30));
-        assert_eq!(adjust(date(2025, 5, 31), ModifiedFollowing), date(2025, 5, 30));
+        assert_eq!(
+            adjust(date(2025, 5, 31), ModifiedFollowing),
+            date(2025, 5, 30)
+        );
         assert_eq!(adjust(date(2025, 5, 31), Following), date(2025, 6, 2));
-        assert_eq!(adjust(date(2025, 5, 24), ModifiedFollowing), date(2025, 5, 26));
+        assert_eq!(
+            adjust(date(2025, 5, 24), ModifiedFollowing),
+            date(2025, 5, 26)
+        );
         assert!(days.is_open(date(2025, 9, 28)) && days.is_open(date(2025, 10, 11)));
         assert_eq!(days.check(), Ok(()));
     }
@@ -175,19 +194,36 @@ mod tests {
     fn valid_calendar_adjusts_every_date() {
         // Closed for `days` days from Monday, 6 January 2025.
         let closed_for = |days: i64| {
-            let closed = (0..days).map(|n| date(2025, 1, 6).checked_add(n.days()).unwrap()).collect();
-            BusinessDays { closed, open: BTreeSet::new() }
+            let closed = (0..days)
+                .map(|n| date(2025, 1, 6).checked_add(n.days()).unwrap())
+                .collect();
+            BusinessDays {
+                closed,
+                open: BTreeSet::new(),
+            }
         };
         let longest = closed_for(29);
         assert_eq!(longest.check(), Ok(()));
         for day in 0..40 {
             let date = date(2025, 1, 1).checked_add(day.days()).unwrap();
             for convention in [Following, ModifiedFollowing, Preceding] {
-                assert!(longest.adjust(date, convention).is_ok(), "{date} {convention:?}");
+                assert!(
+                    longest.adjust(date, convention).is_ok(),
+                    "{date} {convention:?}"
+                );
             }
         }
-        assert_eq!(closed_for(30).check(), Err(RuleError::NoBusinessDay(date(2025, 1, 6))));
-        let both = BusinessDays { closed: [date(2025, 1, 1)].into(), open: [date(2025, 1, 1)].into() };
-        assert_eq!(both.check(), Err(RuleError::OpenAndClosed(date(2025, 1, 1))));
+        assert_eq!(
+            closed_for(30).check(),
+            Err(RuleError::NoBusinessDay(date(2025, 1, 6)))
+        );
+        let both = BusinessDays {
+            closed: [date(2025, 1, 1)].into(),
+            open: [date(2025, 1, 1)].into(),
+        };
+        assert_eq!(
+            both.check(),
+            Err(RuleError::OpenAndClosed(date(2025, 1, 1)))
+        );
     }
 }

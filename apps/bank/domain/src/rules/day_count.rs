@@ -28,7 +28,11 @@ impl DayCount {
             Self::Act360 | Self::Act365F => calendar_days(from, to),
             Self::Thirty360 => {
                 let first = from.day().min(30);
-                let last = if first == 30 { to.day().min(30) } else { to.day() };
+                let last = if first == 30 {
+                    to.day().min(30)
+                } else {
+                    to.day()
+                };
                 days_30_360(from, first, to, last)
             }
             Self::ThirtyE360 => days_30_360(from, from.day().min(30), to, to.day().min(30)),
@@ -126,7 +130,12 @@ mod tests {
             assert_eq!(DayCount::Act360.days(from, to), days, "{from} {to}");
             assert_eq!(DayCount::Act365F.days(from, to), days, "{from} {to}");
         }
-        let all = [DayCount::Act360, DayCount::Act365F, DayCount::Thirty360, DayCount::ThirtyE360];
+        let all = [
+            DayCount::Act360,
+            DayCount::Act365F,
+            DayCount::Thirty360,
+            DayCount::ThirtyE360,
+        ];
         assert_eq!(all.map(DayCount::year), [360, 365, 360, 360]);
     }
 
@@ -136,6 +145,9 @@ mod tests {
         let count = DayCount::Thirty360;
         assert_eq!(count.days(start, cut) + count.days(cut, end), 17);
         assert_eq!(count.days(start, end), 16);
-        assert_eq!(count.days_within(start, start, cut) + count.days_within(start, cut, end), 16);
+        assert_eq!(
+            count.days_within(start, start, cut) + count.days_within(start, cut, end),
+            16
+        );
     }
 }

@@ -55,7 +55,9 @@ pub enum RuleError {
         requested: Date,
     },
     /// Rate tiers changed within a settlement period.
-    #[error("rate tiers changed within a settlement period; make the change effective after a settlement")]
+    #[error(
+        "rate tiers changed within a settlement period; make the change effective after a settlement"
+    )]
     TiersChanged,
     /// No business day was found near a date.
     #[error("no business day within a month of {0}; check the holiday calendar")]
@@ -64,7 +66,9 @@ pub enum RuleError {
     #[error("{0} is listed as both open and closed; remove one entry")]
     OpenAndClosed(Date),
     /// Risk class thresholds or provision rates are not increasing.
-    #[error("overdue thresholds and provision rates (0% to 100%) must increase from class to class")]
+    #[error(
+        "overdue thresholds and provision rates (0% to 100%) must increase from class to class"
+    )]
     ClassesOutOfOrder,
     /// The amount exceeds the available principal.
     #[error("requested {requested_minor} minor units, but only {available_minor} are available")]

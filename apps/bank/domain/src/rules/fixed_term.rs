@@ -57,17 +57,30 @@ impl FixedDeposit {
         convention: Option<BusinessDayConvention>,
         calendar: &BusinessDays,
     ) -> Result<Self, RuleError> {
-        let Some(convention) = convention else { return Ok(self.clone()) };
+        let Some(convention) = convention else {
+            return Ok(self.clone());
+        };
         let term = self.unadjusted_maturity()?;
         let ends = Some(calendar.adjust(term, convention)?).filter(|ends| *ends != term);
-        Ok(Self { ends, ..self.clone() })
+        Ok(Self {
+            ends,
+            ..self.clone()
+        })
     }
 
     /// Computes the interest on withdrawing `minor`; `current` is the demand rate posted for `on`.
-    pub fn withdraw(&self, minor: i64, on: Date, current: Rate) -> Result<InterestBreakdown, RuleError> {
+    pub fn withdraw(
+        &self,
+        minor: i64,
+        on: Date,
+        current: Rate,
+    ) -> Result<InterestBreakdown, RuleError> {
         check_available(minor, self.principal.minor)?;
         if on < self.opened {
-            return Err(RuleError::InvalidDateRange { from: self.opened, to: on });
+            return Err(RuleError::InvalidDateRange {
+                from: self.opened,
+                to: on,
+            });
         }
         let matures = self.maturity()?;
         let mut earned = InterestBreakdown::default();
@@ -77,7 +90,13 @@ impl FixedDeposit {
         } else {
             let to = matures.min(on);
             let days = self.count.days(self.opened, to)?;
-            earned.add(RateReason::Agreed, minor, self.rate, (self.opened, to), days)?;
+            earned.add(
+                RateReason::Agreed,
+                minor,
+                self.rate,
+                (self.opened, to),
+                days,
+            )?;
             earned.add_days(RateReason::Overdue, minor, current, (to, on))?;
         }
         Ok(earned)
@@ -86,14 +105,21 @@ impl FixedDeposit {
     /// Returns the interest accrued before `on`, assuming the deposit is held to maturity.
     pub fn accrued(&self, on: Date) -> Result<Interest, RuleError> {
         let to = on.clamp(self.opened, self.maturity()?);
-        let minor_days = i128::from(self.principal.minor) * i128::from(self.count.days(self.opened, to)?);
+        let minor_days =
+            i128::from(self.principal.minor) * i128::from(self.count.days(self.opened, to)?);
         Interest::earned(minor_days, self.rate, DayCount::Act360.year())
     }
 
     /// Rolls principal and net interest over into a new term of the same length at `rate`.
     pub fn renew(&self, net_interest: Money, rate: Rate) -> Result<Self, RuleError> {
         let principal = self.principal.checked_add(net_interest)?;
-        Ok(Self { principal, opened: self.maturity()?, rate, ends: None, ..self.clone() })
+        Ok(Self {
+            principal,
+            opened: self.maturity()?,
+            rate,
+            ends: None,
+            ..self.clone()
+        })
     }
 }
 
@@ -145,7 +171,9 @@ mod tests {
             assert_eq!(earned.interest_minor(), Ok(fen), "{on}");
         }
         // 365 actual days of 360.
-        let actual = deposit(TermCount::ActualDays).withdraw(10_000_000, date(2025, 2, 28), current).unwrap();
+        let actual = deposit(TermCount::ActualDays)
+            .withdraw(10_000_000, date(2025, 2, 28), current)
+            .unwrap();
         assert_eq!(actual.interest_minor(), Ok(152_083));
     }
 
@@ -153,13 +181,26 @@ mod tests {
     fn partial_withdrawal_keeps_contract_rate() {
         let whole = deposit(TermCount::WholeMonths);
         let current = "0.2%".parse().unwrap();
-        let early = whole.withdraw(4_000_000, date(2024, 8, 29), current).unwrap();
-        assert_eq!((early.parts[0].reason, early.parts[0].days), (RateReason::Early, 182));
+        let early = whole
+            .withdraw(4_000_000, date(2024, 8, 29), current)
+            .unwrap();
+        assert_eq!(
+            (early.parts[0].reason, early.parts[0].days),
+            (RateReason::Early, 182)
+        );
         assert_eq!(early.interest_minor(), Ok(4044));
-        let rest = FixedDeposit { principal: Money::new(6_000_000, Currency::CNY), ..whole.clone() };
-        let at_term = rest.withdraw(6_000_000, date(2025, 2, 28), current).unwrap();
+        let rest = FixedDeposit {
+            principal: Money::new(6_000_000, Currency::CNY),
+            ..whole.clone()
+        };
+        let at_term = rest
+            .withdraw(6_000_000, date(2025, 2, 28), current)
+            .unwrap();
         assert_eq!(at_term.interest_minor(), Ok(90_000));
-        assert!(rest.withdraw(6_000_001, date(2025, 2, 28), current).is_err());
+        assert!(
+            rest.withdraw(6_000_001, date(2025, 2, 28), current)
+                .is_err()
+        );
         assert!(rest.withdraw(0, date(2025, 2, 28), current).is_err());
         assert!(rest.withdraw(1, date(2024, 2, 28), current).is_err());
     }
@@ -175,7 +216,9 @@ mod tests {
                 assert!(accrued >= before, "{count:?} {day}");
                 (before, day) = (accrued, day.tomorrow().unwrap());
             }
-            let paid = deposit.withdraw(10_000_000, date(2025, 2, 28), Rate::ZERO).unwrap();
+            let paid = deposit
+                .withdraw(10_000_000, date(2025, 2, 28), Rate::ZERO)
+                .unwrap();
             assert_eq!(Ok(before), paid.exact());
             assert_eq!(deposit.accrued(deposit.opened), Ok(Interest::ZERO));
         }
@@ -185,7 +228,10 @@ mod tests {
     fn adjusts_maturity_for_holidays() {
         use BusinessDayConvention::{Following, ModifiedFollowing, Preceding};
         // Friday, 28 February 2025, is a holiday; Monday, 3 March, is a business day.
-        let calendar = BusinessDays { closed: [date(2025, 2, 28)].into(), ..BusinessDays::default() };
+        let calendar = BusinessDays {
+            closed: [date(2025, 2, 28)].into(),
+            ..BusinessDays::default()
+        };
         let current = "0.2%".parse().unwrap();
         // A day at 1.5 % is 10,000,000 · 0.015 / 360 = 416.7 fen.
         for (convention, ends, fen) in [
@@ -194,18 +240,35 @@ mod tests {
             (Some(ModifiedFollowing), date(2025, 2, 27), 149_583),
             (Some(Preceding), date(2025, 2, 27), 149_583),
         ] {
-            let deposit = deposit(TermCount::WholeMonths).adjust_maturity(convention, &calendar).unwrap();
+            let deposit = deposit(TermCount::WholeMonths)
+                .adjust_maturity(convention, &calendar)
+                .unwrap();
             assert_eq!(deposit.maturity(), Ok(ends), "{convention:?}");
             let earned = deposit.withdraw(10_000_000, ends, current).unwrap();
             assert_eq!(earned.interest_minor(), Ok(fen), "{convention:?}");
             assert_eq!(deposit.accrued(ends), earned.exact(), "{convention:?}");
-            let renewed = deposit.renew(Money::new(0, Currency::CNY), current).unwrap();
-            assert_eq!((renewed.opened, renewed.ends), (ends, None), "{convention:?}");
+            let renewed = deposit
+                .renew(Money::new(0, Currency::CNY), current)
+                .unwrap();
+            assert_eq!(
+                (renewed.opened, renewed.ends),
+                (ends, None),
+                "{convention:?}"
+            );
         }
         // A withdrawal between the unadjusted and the adjusted maturity is not early.
-        let longer = deposit(TermCount::WholeMonths).adjust_maturity(Some(Following), &calendar).unwrap();
-        for (on, reason) in [(date(2025, 2, 27), RateReason::Early), (date(2025, 3, 1), RateReason::Agreed)] {
-            assert_eq!(longer.withdraw(1_000, on, current).unwrap().parts[0].reason, reason, "{on}");
+        let longer = deposit(TermCount::WholeMonths)
+            .adjust_maturity(Some(Following), &calendar)
+            .unwrap();
+        for (on, reason) in [
+            (date(2025, 2, 27), RateReason::Early),
+            (date(2025, 3, 1), RateReason::Agreed),
+        ] {
+            assert_eq!(
+                longer.withdraw(1_000, on, current).unwrap().parts[0].reason,
+                reason,
+                "{on}"
+            );
         }
     }
 
@@ -214,7 +277,10 @@ mod tests {
         let renewed = deposit(TermCount::WholeMonths)
             .renew(Money::new(150_000, Currency::CNY), "1.1%".parse().unwrap())
             .unwrap();
-        assert_eq!((renewed.opened, renewed.principal.minor), (date(2025, 2, 28), 10_150_000));
+        assert_eq!(
+            (renewed.opened, renewed.principal.minor),
+            (date(2025, 2, 28), 10_150_000)
+        );
         assert_eq!(renewed.maturity(), Ok(date(2026, 2, 28)));
     }
 }

@@ -25,9 +25,14 @@ impl Interest {
 
     /// Computes interest on `minor_days` (minor units × days) at an annual rate; `year_days` is 360 or 365.
     pub fn earned(minor_days: i128, rate: Rate, year_days: i32) -> Result<Self, RuleError> {
-        assert_eq!(YEAR_BASIS_LCM % i128::from(year_days), 0, "a year of 360 or 365 days");
+        assert_eq!(
+            YEAR_BASIS_LCM % i128::from(year_days),
+            0,
+            "a year of 360 or 365 days"
+        );
         let atoms = minor_days.checked_mul(i128::from(rate.units()));
-        let atoms = atoms.and_then(|atoms| atoms.checked_mul(YEAR_BASIS_LCM / i128::from(year_days)));
+        let atoms =
+            atoms.and_then(|atoms| atoms.checked_mul(YEAR_BASIS_LCM / i128::from(year_days)));
         atoms.map(Self).ok_or(RuleError::OutOfRange)
     }
 
@@ -38,12 +43,18 @@ impl Interest {
 
     /// Checked addition.
     pub fn plus(self, other: Self) -> Result<Self, RuleError> {
-        self.0.checked_add(other.0).map(Self).ok_or(RuleError::OutOfRange)
+        self.0
+            .checked_add(other.0)
+            .map(Self)
+            .ok_or(RuleError::OutOfRange)
     }
 
     /// Checked subtraction.
     pub fn minus(self, other: Self) -> Result<Self, RuleError> {
-        self.0.checked_sub(other.0).map(Self).ok_or(RuleError::OutOfRange)
+        self.0
+            .checked_sub(other.0)
+            .map(Self)
+            .ok_or(RuleError::OutOfRange)
     }
 
     /// Rounds to minor units, with ties toward positive infinity.
@@ -51,7 +62,10 @@ impl Interest {
     /// This gives `rounded(x + n) = rounded(x) + n` for every integer n, so settlements that carry their
     /// remainder sum to the rounded total even across zero.
     pub fn rounded(self) -> Result<i64, RuleError> {
-        let half_up = self.0.checked_add(ATOMS_PER_MINOR / 2).ok_or(RuleError::OutOfRange)?;
+        let half_up = self
+            .0
+            .checked_add(ATOMS_PER_MINOR / 2)
+            .ok_or(RuleError::OutOfRange)?;
         i64::try_from(half_up.div_euclid(ATOMS_PER_MINOR)).map_err(|_| RuleError::OutOfRange)
     }
 
@@ -85,7 +99,10 @@ mod tests {
             sum = sum.plus(day).unwrap();
         }
         assert_eq!(sum, Interest::from_minor(7200));
-        assert_eq!((day.rounded(), Interest::from_minor(-3).rounded()), (Ok(20), Ok(-3)));
+        assert_eq!(
+            (day.rounded(), Interest::from_minor(-3).rounded()),
+            (Ok(20), Ok(-3))
+        );
     }
 
     #[test]
@@ -94,7 +111,10 @@ mod tests {
         for whole in -2..=2 {
             let amount = Interest::from_minor(whole).plus(half).unwrap();
             assert_eq!(amount.rounded(), Ok(whole + 1));
-            assert_eq!(amount.minus(Interest::from_atoms(1)).unwrap().rounded(), Ok(whole));
+            assert_eq!(
+                amount.minus(Interest::from_atoms(1)).unwrap().rounded(),
+                Ok(whole)
+            );
         }
     }
 
@@ -104,8 +124,14 @@ mod tests {
         let century = i128::from(i64::MAX) * 36_525;
         let interest = Interest::earned(century, highest, 360).unwrap();
         assert_eq!(interest.rounded(), Err(RuleError::OutOfRange));
-        assert_eq!(Interest::earned(i128::MAX / 1000, highest, 360), Err(RuleError::OutOfRange));
-        assert_eq!(Interest::from_atoms(i128::MAX).plus(interest), Err(RuleError::OutOfRange));
+        assert_eq!(
+            Interest::earned(i128::MAX / 1000, highest, 360),
+            Err(RuleError::OutOfRange)
+        );
+        assert_eq!(
+            Interest::from_atoms(i128::MAX).plus(interest),
+            Err(RuleError::OutOfRange)
+        );
     }
 
     #[test]

@@ -83,7 +83,10 @@ impl NoticeDeposit {
     ) -> Result<(InterestBreakdown, Self), RuleError> {
         check_available(minor, self.principal.minor)?;
         if on < self.opened {
-            return Err(RuleError::InvalidDateRange { from: self.opened, to: on });
+            return Err(RuleError::InvalidDateRange {
+                from: self.opened,
+                to: on,
+            });
         }
         let mut rest = self.clone();
         rest.principal.minor -= minor;
@@ -93,10 +96,18 @@ impl NoticeDeposit {
         let mut lapsed = rest.take_lapsed(minor);
         rest.lapse_unused(notice, minor);
         // Apply forfeitures to the validly notified portion first, which has the higher rate.
-        for (reason, amount, rate) in
-            [(RateReason::Agreed, agreed, rates.notice), (ineligible_reason, minor - agreed, rates.current)]
-        {
-            add_interest(&mut earned, reason, amount, rate, (self.opened, on), &mut lapsed)?;
+        for (reason, amount, rate) in [
+            (RateReason::Agreed, agreed, rates.notice),
+            (ineligible_reason, minor - agreed, rates.current),
+        ] {
+            add_interest(
+                &mut earned,
+                reason,
+                amount,
+                rate,
+                (self.opened, on),
+                &mut lapsed,
+            )?;
         }
         Ok((earned, rest))
     }
@@ -107,7 +118,10 @@ impl NoticeDeposit {
         for notice in &mut self.lapsed {
             let part = notice.minor.min(minor);
             notice.minor -= part;
-            taken.push(Notice { minor: part, ..*notice });
+            taken.push(Notice {
+                minor: part,
+                ..*notice
+            });
         }
         self.lapsed.retain(|notice| notice.minor > 0);
         taken.retain(|notice| notice.minor > 0);
@@ -119,7 +133,10 @@ impl NoticeDeposit {
         if let Some(notice) = notice {
             let left = (notice.minor - minor).min(self.principal.minor);
             if left > 0 {
-                self.lapsed.push(Notice { minor: left, ..*notice });
+                self.lapsed.push(Notice {
+                    minor: left,
+                    ..*notice
+                });
             }
         }
     }
@@ -178,25 +195,41 @@ mod tests {
     use super::*;
     use crate::money::Currency;
 
-    const TERMS: NoticeTerms =
-        NoticeTerms { notice_days: 7, opening_min_minor: 5_000_000, withdrawal_min_minor: 5_000_000 };
+    const TERMS: NoticeTerms = NoticeTerms {
+        notice_days: 7,
+        opening_min_minor: 5_000_000,
+        withdrawal_min_minor: 5_000_000,
+    };
 
     fn rates() -> NoticeRates {
-        NoticeRates { notice: "1.35%".parse().unwrap(), current: "0.36%".parse().unwrap() }
+        NoticeRates {
+            notice: "1.35%".parse().unwrap(),
+            current: "0.36%".parse().unwrap(),
+        }
     }
 
     fn deposit() -> NoticeDeposit {
         let principal = Money::new(20_000_000, Currency::CNY);
-        NoticeDeposit { principal, opened: date(2024, 3, 1), lapsed: Vec::new() }
+        NoticeDeposit {
+            principal,
+            opened: date(2024, 3, 1),
+            lapsed: Vec::new(),
+        }
     }
 
     fn notice(minor: i64) -> Notice {
-        Notice { given: date(2024, 5, 24), withdraws: date(2024, 5, 31), minor }
+        Notice {
+            given: date(2024, 5, 24),
+            withdraws: date(2024, 5, 31),
+            minor,
+        }
     }
 
     /// Returns the interest in fen and the reason for each segment.
     fn earned(minor: i64, on: Date, notice: Option<&Notice>) -> (i64, Vec<RateReason>) {
-        let (earned, _) = deposit().withdraw(&TERMS, minor, on, notice, rates()).unwrap();
+        let (earned, _) = deposit()
+            .withdraw(&TERMS, minor, on, notice, rates())
+            .unwrap();
         let reasons = earned.parts.iter().map(|part| part.reason).collect();
         (earned.interest_minor().unwrap(), reasons)
     }
@@ -206,16 +239,46 @@ mod tests {
         // 91 days: 10,000,000 fen earn 34,125 at 1.35 % and 9,100 at 0.36 %.
         let on = date(2024, 5, 31);
         let agreed = notice(10_000_000);
-        assert_eq!(earned(10_000_000, on, Some(&agreed)), (34_125, vec![RateReason::Agreed]));
-        assert_eq!(earned(10_000_000, on, None), (9_100, vec![RateReason::NoNotice]));
-        let late = Notice { given: date(2024, 5, 25), ..agreed };
-        assert_eq!(earned(10_000_000, on, Some(&late)), (9_100, vec![RateReason::NoNotice]));
+        assert_eq!(
+            earned(10_000_000, on, Some(&agreed)),
+            (34_125, vec![RateReason::Agreed])
+        );
+        assert_eq!(
+            earned(10_000_000, on, None),
+            (9_100, vec![RateReason::NoNotice])
+        );
+        let late = Notice {
+            given: date(2024, 5, 25),
+            ..agreed
+        };
+        assert_eq!(
+            earned(10_000_000, on, Some(&late)),
+            (9_100, vec![RateReason::NoNotice])
+        );
         let (more, reasons) = earned(12_000_000, on, Some(&agreed));
-        assert_eq!((more, reasons), (34_125 + 1_820, vec![RateReason::Agreed, RateReason::MoreThanNotified]));
-        assert_eq!(earned(10_000_000, date(2024, 5, 30), Some(&agreed)), (9_000, vec![RateReason::OtherDay]));
-        assert_eq!(earned(10_000_000, date(2024, 6, 1), Some(&agreed)), (9_200, vec![RateReason::OtherDay]));
-        assert_eq!(earned(4_999_900, on, Some(&agreed)), (4_550, vec![RateReason::BelowMinimum]));
-        assert_eq!(earned(10_000_000, date(2024, 3, 7), None), (600, vec![RateReason::HeldTooShort]));
+        assert_eq!(
+            (more, reasons),
+            (
+                34_125 + 1_820,
+                vec![RateReason::Agreed, RateReason::MoreThanNotified]
+            )
+        );
+        assert_eq!(
+            earned(10_000_000, date(2024, 5, 30), Some(&agreed)),
+            (9_000, vec![RateReason::OtherDay])
+        );
+        assert_eq!(
+            earned(10_000_000, date(2024, 6, 1), Some(&agreed)),
+            (9_200, vec![RateReason::OtherDay])
+        );
+        assert_eq!(
+            earned(4_999_900, on, Some(&agreed)),
+            (4_550, vec![RateReason::BelowMinimum])
+        );
+        assert_eq!(
+            earned(10_000_000, date(2024, 3, 7), None),
+            (600, vec![RateReason::HeldTooShort])
+        );
     }
 
     #[test]
@@ -223,7 +286,10 @@ mod tests {
         let on = date(2024, 5, 31);
         let agreed = notice(15_000_001);
         let too_little = |left_minor| {
-            Err(RuleError::RemainderBelowMinimum { remaining_minor: left_minor, min_minor: 5_000_000 })
+            Err(RuleError::RemainderBelowMinimum {
+                remaining_minor: left_minor,
+                min_minor: 5_000_000,
+            })
         };
         // (withdrawal, expected remainder) from a balance of 20,000,000 fen.
         for (minor, left) in [
@@ -233,23 +299,37 @@ mod tests {
             (20_000_000, Ok(0)),
         ] {
             let result = deposit().withdraw(&TERMS, minor, on, Some(&agreed), rates());
-            assert_eq!(result.map(|(_, rest)| rest.principal.minor), left, "{minor}");
+            assert_eq!(
+                result.map(|(_, rest)| rest.principal.minor),
+                left,
+                "{minor}"
+            );
         }
         // 91 days: 51,188 on the notified amount and 4,550 on the rest.
         let reasons = vec![RateReason::Agreed, RateReason::MoreThanNotified];
-        assert_eq!(earned(20_000_000, on, Some(&agreed)), (51_188 + 4_550, reasons));
+        assert_eq!(
+            earned(20_000_000, on, Some(&agreed)),
+            (51_188 + 4_550, reasons)
+        );
     }
 
     #[test]
     fn lapsed_notice_forfeits_interest() {
         let on = date(2024, 5, 31);
         let requested = notice(15_000_000);
-        let (_, rest) = deposit().withdraw(&TERMS, 10_000_000, on, Some(&requested), rates()).unwrap();
+        let (_, rest) = deposit()
+            .withdraw(&TERMS, 10_000_000, on, Some(&requested), rates())
+            .unwrap();
         assert_eq!(rest.lapsed, [notice(5_000_000)]);
         // 101 days at 1.35 % of 10,000,000, less 7 days of 5,000,000.
-        let later = Notice { given: date(2024, 6, 3), withdraws: date(2024, 6, 10), minor: 10_000_000 };
-        let (earned, left) =
-            rest.withdraw(&TERMS, 10_000_000, date(2024, 6, 10), Some(&later), rates()).unwrap();
+        let later = Notice {
+            given: date(2024, 6, 3),
+            withdraws: date(2024, 6, 10),
+            minor: 10_000_000,
+        };
+        let (earned, left) = rest
+            .withdraw(&TERMS, 10_000_000, date(2024, 6, 10), Some(&later), rates())
+            .unwrap();
         assert_eq!(earned.interest_minor(), Ok(37_875 - 1_313 + 1));
         assert_eq!(earned.parts[1].reason, RateReason::NoticeLapsed);
         assert!(left.lapsed.is_empty() && left.principal.minor == 0);

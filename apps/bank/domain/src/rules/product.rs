@@ -174,7 +174,11 @@ pub struct VersionPolicy {
 impl Default for VersionPolicy {
     /// Grandfathers the type-specific terms; fees and limits follow the current version.
     fn default() -> Self {
-        Self { kind: VersionSelector::Opening, fees: VersionSelector::Day, limits: VersionSelector::Day }
+        Self {
+            kind: VersionSelector::Opening,
+            fees: VersionSelector::Day,
+            limits: VersionSelector::Day,
+        }
     }
 }
 
@@ -183,10 +187,20 @@ impl ProductKind {
     pub fn sources(&self) -> Vec<&RateSource> {
         match self {
             Self::Current { .. } | Self::RevolvingCredit { .. } => Vec::new(),
-            Self::FixedTerm { rates, current_rate, tax, .. } => {
-                rates.iter().map(|tier| &tier.rate).chain([current_rate]).chain(tax).collect()
-            }
-            Self::NoticeDeposit { rate, current_rate, .. } => vec![rate, current_rate],
+            Self::FixedTerm {
+                rates,
+                current_rate,
+                tax,
+                ..
+            } => rates
+                .iter()
+                .map(|tier| &tier.rate)
+                .chain([current_rate])
+                .chain(tax)
+                .collect(),
+            Self::NoticeDeposit {
+                rate, current_rate, ..
+            } => vec![rate, current_rate],
             Self::TermLoan(loan) => vec![&loan.rate],
         }
     }

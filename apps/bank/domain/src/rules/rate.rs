@@ -40,7 +40,11 @@ impl Rate {
     }
 
     fn from_units(units: i64) -> Result<Self, RuleError> {
-        if units.abs() > RATE_ABS_MAX { Err(RuleError::OutOfRange) } else { Ok(Self(units)) }
+        if units.abs() > RATE_ABS_MAX {
+            Err(RuleError::OutOfRange)
+        } else {
+            Ok(Self(units))
+        }
     }
 
     /// True if the rate is negative.
@@ -64,7 +68,9 @@ impl Rate {
         if self.0 % RATE_STEP != 0 {
             return Err(RuleError::Inexact);
         }
-        let units = (self.0 / RATE_STEP).checked_mul(factor.0).ok_or(RuleError::OutOfRange)?;
+        let units = (self.0 / RATE_STEP)
+            .checked_mul(factor.0)
+            .ok_or(RuleError::OutOfRange)?;
         Self::from_units(units)
     }
 }
@@ -75,8 +81,14 @@ impl FromStr for Rate {
         let malformed = || RuleError::MalformedRate(text.chars().take(32).collect());
         let percent = text.strip_suffix('%').ok_or_else(malformed)?;
         let ten_thousandths = parse_decimal(percent, PERCENT_DECIMALS).ok_or_else(malformed)?;
-        let units = ten_thousandths.checked_mul(RATE_STEP).ok_or_else(malformed)?;
-        if units < -Self::ONE { Err(malformed()) } else { Self::from_units(units).map_err(|_| malformed()) }
+        let units = ten_thousandths
+            .checked_mul(RATE_STEP)
+            .ok_or_else(malformed)?;
+        if units < -Self::ONE {
+            Err(malformed())
+        } else {
+            Self::from_units(units).map_err(|_| malformed())
+        }
     }
 }
 
@@ -114,9 +126,11 @@ impl Factor {
 impl FromStr for Factor {
     type Err = RuleError;
     fn from_str(text: &str) -> Result<Self, RuleError> {
-        let units =
-            parse_decimal(text, FACTOR_DECIMALS).filter(|units| (0..=10 * FACTOR_ONE).contains(units));
-        units.map(Self).ok_or_else(|| RuleError::MalformedFactor(text.chars().take(32).collect()))
+        let units = parse_decimal(text, FACTOR_DECIMALS)
+            .filter(|units| (0..=10 * FACTOR_ONE).contains(units));
+        units
+            .map(Self)
+            .ok_or_else(|| RuleError::MalformedFactor(text.chars().take(32).collect()))
     }
 }
 
@@ -135,9 +149,12 @@ impl From<Factor> for String {
 
 /// Parses a decimal into an integer scaled by 10^`decimals`.
 fn parse_decimal(text: &str, decimals: usize) -> Option<i64> {
-    let (negative, digits) = text.strip_prefix('-').map_or((false, text), |rest| (true, rest));
+    let (negative, digits) = text
+        .strip_prefix('-')
+        .map_or((false, text), |rest| (true, rest));
     let (whole, fraction) = digits.split_once('.').unwrap_or((digits, "0"));
-    let all_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
+    let all_digits =
+        |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
     if !all_digits(whole) || !all_digits(fraction) || fraction.len() > decimals {
         return None;
     }
@@ -150,7 +167,10 @@ fn format_decimal(units: i64, decimals: usize) -> String {
     let digits = format!("{:0>width$}", units.unsigned_abs(), width = decimals + 1);
     let (whole, fraction) = digits.split_at(digits.len() - decimals);
     let fraction = fraction.trim_end_matches('0');
-    let (sign, dot) = (if units < 0 { "-" } else { "" }, if fraction.is_empty() { "" } else { "." });
+    let (sign, dot) = (
+        if units < 0 { "-" } else { "" },
+        if fraction.is_empty() { "" } else { "." },
+    );
     format!("{sign}{whole}{dot}{fraction}")
 }
 
@@ -166,7 +186,10 @@ pub struct DatedValue<T> {
 
 /// An append-only series of effective-dated values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "Vec<DatedValue<T>>", bound(deserialize = "T: Deserialize<'de>"))]
+#[serde(
+    try_from = "Vec<DatedValue<T>>",
+    bound(deserialize = "T: Deserialize<'de>")
+)]
 pub struct Timeline<T>(Vec<DatedValue<T>>);
 
 impl<T> Timeline<T> {
@@ -180,7 +203,10 @@ impl<T> Timeline<T> {
 
     /// One value for all days.
     pub fn always(value: T) -> Self {
-        Self(vec![DatedValue { from: Date::MIN, value }])
+        Self(vec![DatedValue {
+            from: Date::MIN,
+            value,
+        }])
     }
 
     /// Appends a value. Fails unless `from` is after the last effective date.
@@ -201,7 +227,10 @@ impl<T> Timeline<T> {
     /// Returns the effective dates within `(from, to)`.
     pub fn changes(&self, from: Date, to: Date) -> impl Iterator<Item = Date> {
         let after = self.0.partition_point(|since| since.from <= from);
-        self.0[after..].iter().map(|since| since.from).take_while(move |day| *day < to)
+        self.0[after..]
+            .iter()
+            .map(|since| since.from)
+            .take_while(move |day| *day < to)
     }
 
     /// Iterates over the entries in date order.
@@ -225,7 +254,10 @@ pub struct PostedRates(BTreeMap<String, Timeline<Rate>>);
 impl PostedRates {
     /// Publishes a rate. Fails unless `from` is after the name's last effective date.
     pub fn publish(&mut self, name: &str, from: Date, rate: Rate) -> Result<(), RuleError> {
-        self.0.entry(name.to_owned()).or_insert(Timeline(Vec::new())).push(from, rate)
+        self.0
+            .entry(name.to_owned())
+            .or_insert(Timeline(Vec::new()))
+            .push(from, rate)
     }
 
     /// Returns the history of a named rate.
@@ -236,7 +268,10 @@ impl PostedRates {
     /// Returns the rate effective on a date.
     pub fn at(&self, name: &str, on: Date) -> Result<Rate, RuleError> {
         let rate = self.named(name).and_then(|rates| rates.at(on));
-        rate.copied().ok_or_else(|| RuleError::NoValue { name: name.to_owned(), on })
+        rate.copied().ok_or_else(|| RuleError::NoValue {
+            name: name.to_owned(),
+            on,
+        })
     }
 }
 
@@ -247,14 +282,19 @@ mod tests {
 
     #[test]
     fn rates_parse_and_format() {
-        for (text, units) in
-            [("0.72%", 72_000_000), ("-0.5%", -50_000_000), ("18.25%", 1_825_000_000), ("0%", 0)]
-        {
+        for (text, units) in [
+            ("0.72%", 72_000_000),
+            ("-0.5%", -50_000_000),
+            ("18.25%", 1_825_000_000),
+            ("0%", 0),
+        ] {
             let rate: Rate = text.parse().unwrap();
             assert_eq!((rate.units(), rate.to_string().as_str()), (units, text));
         }
         assert_eq!("4.3500%".parse::<Rate>().unwrap().to_string(), "4.35%");
-        for bad in ["0.72", "0.00001%", "1,5%", "%", "1001%", "-101%", "1e2%", "+1%", ".5%", "1.%", "--1%"] {
+        for bad in [
+            "0.72", "0.00001%", "1,5%", "%", "1001%", "-101%", "1e2%", "+1%", ".5%", "1.%", "--1%",
+        ] {
             assert!(bad.parse::<Rate>().is_err(), "{bad}");
         }
         let json: Rate = serde_json::from_str("\"3.45%\"").unwrap();
@@ -267,27 +307,48 @@ mod tests {
         let rate: Rate = "3.8525%".parse().unwrap();
         let penalty = rate.times("1.35".parse().unwrap()).unwrap();
         assert_eq!(penalty.to_string(), "5.200875%");
-        assert_eq!(penalty.times("1.5".parse().unwrap()), Err(RuleError::Inexact));
+        assert_eq!(
+            penalty.times("1.5".parse().unwrap()),
+            Err(RuleError::Inexact)
+        );
         assert!("10.0001".parse::<Factor>().is_err() && "-1".parse::<Factor>().is_err());
-        assert!("1000%".parse::<Rate>().unwrap().plus("0.01%".parse().unwrap()).is_err());
+        assert!(
+            "1000%"
+                .parse::<Rate>()
+                .unwrap()
+                .plus("0.01%".parse().unwrap())
+                .is_err()
+        );
     }
 
     #[test]
     fn looks_up_effective_value() {
         let mut posted = PostedRates::default();
-        posted.publish("current", date(2024, 1, 1), "0.20%".parse().unwrap()).unwrap();
-        posted.publish("current", date(2024, 7, 25), "0.15%".parse().unwrap()).unwrap();
+        posted
+            .publish("current", date(2024, 1, 1), "0.20%".parse().unwrap())
+            .unwrap();
+        posted
+            .publish("current", date(2024, 7, 25), "0.15%".parse().unwrap())
+            .unwrap();
         let at = |day| posted.at("current", day).map(|rate| rate.to_string());
         assert_eq!(at(date(2024, 7, 24)).unwrap(), "0.2%");
         assert_eq!(at(date(2024, 7, 25)).unwrap(), "0.15%");
         assert!(at(date(2023, 12, 31)).is_err() && posted.at("other", date(2024, 7, 25)).is_err());
         let rates = posted.named("current").unwrap();
         let changes = |from, to| rates.changes(from, to).collect::<Vec<_>>();
-        assert_eq!(changes(date(2024, 1, 1), date(2024, 7, 26)), [date(2024, 7, 25)]);
+        assert_eq!(
+            changes(date(2024, 1, 1), date(2024, 7, 26)),
+            [date(2024, 7, 25)]
+        );
         assert_eq!(changes(date(2024, 1, 1), date(2024, 7, 25)), []);
         assert_eq!(changes(date(2024, 7, 25), date(2025, 1, 1)), []);
-        assert!(posted.publish("current", date(2024, 7, 25), Rate::ZERO).is_err());
-        let unordered = r#"[{"from":"2024-02-01","value":"1%"},{"from":"2024-01-01","value":"1%"}]"#;
+        assert!(
+            posted
+                .publish("current", date(2024, 7, 25), Rate::ZERO)
+                .is_err()
+        );
+        let unordered =
+            r#"[{"from":"2024-02-01","value":"1%"},{"from":"2024-01-01","value":"1%"}]"#;
         assert!(serde_json::from_str::<Timeline<Rate>>(unordered).is_err());
     }
 }

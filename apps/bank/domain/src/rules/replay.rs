@@ -49,7 +49,9 @@ pub fn replay(
     let mut due: BTreeMap<Date, Vec<i64>> = BTreeMap::new();
     for movement in movements {
         // Clamp value dates to the opening date.
-        due.entry(movement.value_date.max(opening.on)).or_default().push(movement.minor);
+        due.entry(movement.value_date.max(opening.on))
+            .or_default()
+            .push(movement.minor);
     }
     let mut accrual = Accrual::open(opening, currency);
     let mut balance = Money::zero(currency);
@@ -59,8 +61,10 @@ pub fn replay(
         for minor in due.remove(&day).unwrap_or_default() {
             balance = balance.checked_add(Money::new(minor, currency))?;
         }
-        let quotes_now =
-            resolved.at(day).ok_or_else(|| RuleError::NoValue { name: "terms".into(), on: day })?;
+        let quotes_now = resolved.at(day).ok_or_else(|| RuleError::NoValue {
+            name: "terms".into(),
+            on: day,
+        })?;
         let settlement = quotes_now.terms().settlement.next(day)?;
         let next = [
             due.keys().next().copied(),
@@ -80,7 +84,11 @@ pub fn replay(
             }
         }
     }
-    Ok(ReplayResult { settled, accrual, balance })
+    Ok(ReplayResult {
+        settled,
+        accrual,
+        balance,
+    })
 }
 
 /// Resolves the rates of each version of the terms for its effective period.
@@ -90,10 +98,14 @@ fn rates_by_day<'terms>(
     until: Date,
     posted: &PostedRates,
 ) -> Result<Timeline<ResolvedRates<'terms>>, RuleError> {
-    let first =
-        terms.at(opening.on).ok_or_else(|| RuleError::NoValue { name: "terms".into(), on: opening.on })?;
+    let first = terms.at(opening.on).ok_or_else(|| RuleError::NoValue {
+        name: "terms".into(),
+        on: opening.on,
+    })?;
     let mut starts = vec![(opening.on, *first)];
-    let later = terms.iter().filter(|since| since.from > opening.on && since.from < until);
+    let later = terms
+        .iter()
+        .filter(|since| since.from > opening.on && since.from < until);
     starts.extend(later.map(|since| (since.from, since.value)));
     let mut resolved = Vec::with_capacity(starts.len());
     for (index, (from, terms)) in starts.iter().enumerate() {

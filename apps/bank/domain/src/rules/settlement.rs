@@ -52,7 +52,11 @@ impl Settlement {
                     return Ok(Some(candidate));
                 }
             }
-            (year, month) = if month == 12 { (year + 1, 1) } else { (year, month + 1) };
+            (year, month) = if month == 12 {
+                (year + 1, 1)
+            } else {
+                (year, month + 1)
+            };
         }
         Ok(None)
     }
@@ -73,21 +77,63 @@ mod tests {
     #[test]
     fn finds_next_settlement_day() {
         let cases = [
-            (Settlement::CHINA_QUARTERLY, date(2026, 3, 20), Some(date(2026, 3, 20))),
-            (Settlement::CHINA_QUARTERLY, date(2026, 3, 21), Some(date(2026, 6, 20))),
-            (Settlement::CHINA_QUARTERLY, date(2026, 12, 21), Some(date(2027, 3, 20))),
-            (Settlement::Monthly { day: 31 }, date(2024, 2, 1), Some(date(2024, 2, 29))),
-            (Settlement::Monthly { day: 31 }, date(2023, 2, 28), Some(date(2023, 2, 28))),
-            (Settlement::Monthly { day: 1 }, date(2023, 12, 2), Some(date(2024, 1, 1))),
-            (Settlement::Yearly { month: 6, day: 30 }, date(2004, 7, 1), Some(date(2005, 6, 30))),
-            (Settlement::Yearly { month: 6, day: 30 }, date(2004, 6, 30), Some(date(2004, 6, 30))),
-            (Settlement::Yearly { month: 2, day: 29 }, date(2023, 2, 1), Some(date(2023, 2, 28))),
+            (
+                Settlement::CHINA_QUARTERLY,
+                date(2026, 3, 20),
+                Some(date(2026, 3, 20)),
+            ),
+            (
+                Settlement::CHINA_QUARTERLY,
+                date(2026, 3, 21),
+                Some(date(2026, 6, 20)),
+            ),
+            (
+                Settlement::CHINA_QUARTERLY,
+                date(2026, 12, 21),
+                Some(date(2027, 3, 20)),
+            ),
+            (
+                Settlement::Monthly { day: 31 },
+                date(2024, 2, 1),
+                Some(date(2024, 2, 29)),
+            ),
+            (
+                Settlement::Monthly { day: 31 },
+                date(2023, 2, 28),
+                Some(date(2023, 2, 28)),
+            ),
+            (
+                Settlement::Monthly { day: 1 },
+                date(2023, 12, 2),
+                Some(date(2024, 1, 1)),
+            ),
+            (
+                Settlement::Yearly { month: 6, day: 30 },
+                date(2004, 7, 1),
+                Some(date(2005, 6, 30)),
+            ),
+            (
+                Settlement::Yearly { month: 6, day: 30 },
+                date(2004, 6, 30),
+                Some(date(2004, 6, 30)),
+            ),
+            (
+                Settlement::Yearly { month: 2, day: 29 },
+                date(2023, 2, 1),
+                Some(date(2023, 2, 28)),
+            ),
             (Settlement::AtEnd, date(2023, 2, 1), None),
         ];
         for (settlement, from, expected) in cases {
             assert_eq!(settlement.next(from), Ok(expected), "{settlement:?} {from}");
         }
-        assert_eq!(Settlement::Monthly { day: 1 }.next(date(9999, 12, 31)), Err(RuleError::OutOfRange));
-        assert_eq!(Settlement::Monthly { day: 0 }.next(date(2024, 1, 1)), Err(RuleError::OutOfRange));
+        assert_eq!(
+            Settlement::Monthly { day: 1 }.next(date(9999, 12, 31)),
+            Err(RuleError::OutOfRange)
+        );
+        assert_eq!(
+            Settlement::Monthly { day: 0 }.next(date(2024, 1, 1)),
+            Err(RuleError::OutOfRange)
+        );
     }
 }

@@ -175,7 +175,10 @@ impl InterestTerms {
         sources.extend(&self.overdraft);
         let rates = if self.fixing == Fixing::OpeningDay {
             let value = rates_on(&sources, opening.on, posted)?;
-            Timeline::new(vec![DatedValue { from: from.min(opening.on), value }])?
+            Timeline::new(vec![DatedValue {
+                from: from.min(opening.on),
+                value,
+            }])?
         } else {
             by_day(&sources, posted, from, to)?
         };
@@ -185,12 +188,24 @@ impl InterestTerms {
             from: since.from,
             value: since.value.first().copied().unwrap_or(Rate::ZERO),
         });
-        Ok(ResolvedRates { terms: self, rates, tax: Timeline::new(tax.collect())?, through: to })
+        Ok(ResolvedRates {
+            terms: self,
+            rates,
+            tax: Timeline::new(tax.collect())?,
+            through: to,
+        })
     }
 }
 
-fn rates_on(sources: &[&RateSource], day: Date, posted: &PostedRates) -> Result<Vec<Rate>, RuleError> {
-    sources.iter().map(|source| source.on(day, posted)).collect()
+fn rates_on(
+    sources: &[&RateSource],
+    day: Date,
+    posted: &PostedRates,
+) -> Result<Vec<Rate>, RuleError> {
+    sources
+        .iter()
+        .map(|source| source.on(day, posted))
+        .collect()
 }
 
 fn by_day(
@@ -202,12 +217,24 @@ fn by_day(
     let names = sources.iter().filter_map(|source| source.posted_name());
     let histories: Vec<_> = names.filter_map(|name| posted.named(name)).collect();
     let last = crate::rules::calendar::tomorrow(to)?;
-    let mut days: Vec<Date> = histories.iter().flat_map(|rates| rates.changes(from, last)).collect();
+    let mut days: Vec<Date> = histories
+        .iter()
+        .flat_map(|rates| rates.changes(from, last))
+        .collect();
     days.push(from);
     days.sort_unstable();
     days.dedup();
-    let since = |day| Ok(DatedValue { from: day, value: rates_on(sources, day, posted)? });
-    Timeline::new(days.into_iter().map(since).collect::<Result<_, RuleError>>()?)
+    let since = |day| {
+        Ok(DatedValue {
+            from: day,
+            value: rates_on(sources, day, posted)?,
+        })
+    };
+    Timeline::new(
+        days.into_iter()
+            .map(since)
+            .collect::<Result<_, RuleError>>()?,
+    )
 }
 
 impl RateRule {
@@ -247,7 +274,9 @@ impl RateRule {
             }
             Self::Marginal(tiers) => {
                 for (index, tier) in tiers.iter().enumerate() {
-                    let end = tiers.get(index + 1).map_or(minor, |next| next.from_minor.min(minor));
+                    let end = tiers
+                        .get(index + 1)
+                        .map_or(minor, |next| next.from_minor.min(minor));
                     if end > tier.from_minor {
                         each(index, end - tier.from_minor)?;
                     }
@@ -262,7 +291,9 @@ impl BalanceBasis {
     /// Returns the interest-bearing balance in minor units. Overdrafts are never truncated.
     pub(crate) fn of(self, balance: Money) -> i64 {
         let unit = match self {
-            Self::MajorUnits if balance.minor > 0 => 10_i64.pow(u32::from(balance.currency.decimals())),
+            Self::MajorUnits if balance.minor > 0 => {
+                10_i64.pow(u32::from(balance.currency.decimals()))
+            }
             _ => 1,
         };
         balance.minor - balance.minor % unit
@@ -278,16 +309,23 @@ impl<'terms> ResolvedRates<'terms> {
     /// Returns the tier rates and the overdraft rate effective on a date.
     pub(crate) fn rates(&self, on: Date) -> Result<(&[Rate], Rate), RuleError> {
         let rates = self.rates.at(on).filter(|_| on <= self.through);
-        let rates = rates.ok_or_else(|| RuleError::NoValue { name: "rate".into(), on })?;
-        let (tiers, overdraft) =
-            rates.split_at_checked(self.terms.rate.rates_len()).ok_or(RuleError::TiersChanged)?;
+        let rates = rates.ok_or_else(|| RuleError::NoValue {
+            name: "rate".into(),
+            on,
+        })?;
+        let (tiers, overdraft) = rates
+            .split_at_checked(self.terms.rate.rates_len())
+            .ok_or(RuleError::TiersChanged)?;
         Ok((tiers, overdraft.first().copied().unwrap_or(Rate::ZERO)))
     }
 
     /// Fails if `to` (exclusive) is beyond the resolved range.
     pub(crate) fn check(&self, to: Date) -> Result<(), RuleError> {
         if to > crate::rules::calendar::tomorrow(self.through)? {
-            return Err(RuleError::NoValue { name: "rate".into(), on: to });
+            return Err(RuleError::NoValue {
+                name: "rate".into(),
+                on: to,
+            });
         }
         Ok(())
     }
@@ -300,6 +338,9 @@ impl<'terms> ResolvedRates<'terms> {
     /// Returns the tax rate effective on a date.
     pub(crate) fn tax(&self, on: Date) -> Result<Rate, RuleError> {
         let rate = self.tax.at(on).filter(|_| on <= self.through);
-        rate.copied().ok_or_else(|| RuleError::NoValue { name: "tax".into(), on })
+        rate.copied().ok_or_else(|| RuleError::NoValue {
+            name: "tax".into(),
+            on,
+        })
     }
 }

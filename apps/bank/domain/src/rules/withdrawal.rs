@@ -63,7 +63,9 @@ impl InterestBreakdown {
 
     /// The exact sum of all parts.
     pub fn exact(&self) -> Result<Interest, RuleError> {
-        self.parts.iter().try_fold(Interest::ZERO, |sum, part| sum.plus(part.interest))
+        self.parts
+            .iter()
+            .try_fold(Interest::ZERO, |sum, part| sum.plus(part.interest))
     }
 
     /// Adds a segment, unless the amount or `days` is zero.
@@ -80,7 +82,15 @@ impl InterestBreakdown {
         }
         let minor_days = i128::from(minor) * i128::from(days);
         let interest = Interest::earned(minor_days, rate, DayCount::Act360.year())?;
-        self.parts.push(InterestSegment { reason, minor, rate, from: span.0, to: span.1, days, interest });
+        self.parts.push(InterestSegment {
+            reason,
+            minor,
+            rate,
+            from: span.0,
+            to: span.1,
+            days,
+            interest,
+        });
         Ok(())
     }
 
@@ -92,7 +102,13 @@ impl InterestBreakdown {
         rate: Rate,
         span: (Date, Date),
     ) -> Result<(), RuleError> {
-        self.add(reason, minor, rate, span, DayCount::Act360.days(span.0, span.1))
+        self.add(
+            reason,
+            minor,
+            rate,
+            span,
+            DayCount::Act360.days(span.0, span.1),
+        )
     }
 }
 
@@ -100,9 +116,10 @@ impl InterestBreakdown {
 pub(crate) fn check_available(requested_minor: i64, available_minor: i64) -> Result<(), RuleError> {
     match requested_minor {
         ..=0 => Err(RuleError::NotPositive),
-        requested if requested > available_minor => {
-            Err(RuleError::InsufficientPrincipal { requested_minor, available_minor })
-        }
+        requested if requested > available_minor => Err(RuleError::InsufficientPrincipal {
+            requested_minor,
+            available_minor,
+        }),
         _ => Ok(()),
     }
 }

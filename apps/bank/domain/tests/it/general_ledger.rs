@@ -18,7 +18,10 @@ const CHART: &str = include_str!("../../data/chart.json");
 const MAPPING: &str = include_str!("../../data/mapping.json");
 
 fn booking_entity(member: &str, branch: &str) -> BookingEntity {
-    BookingEntity { member: MemberId::new(member).unwrap(), branch: BranchId::new(branch).unwrap() }
+    BookingEntity {
+        member: MemberId::new(member).unwrap(),
+        branch: BranchId::new(branch).unwrap(),
+    }
 }
 
 fn standard() -> (Chart, Mapping) {
@@ -38,17 +41,32 @@ fn class(name: &str) -> ProductClass {
 #[test]
 fn standard_chart_is_complete() {
     let (chart, _) = standard();
-    for class in [Class::Asset, Class::Liability, Class::Common, Class::Equity, Class::Income, Class::Expense]
-    {
-        assert!(chart.accounts().any(|account| account.class == class), "{class:?}");
+    for class in [
+        Class::Asset,
+        Class::Liability,
+        Class::Common,
+        Class::Equity,
+        Class::Income,
+        Class::Expense,
+    ] {
+        assert!(
+            chart.accounts().any(|account| account.class == class),
+            "{class:?}"
+        );
     }
     for purpose in Purpose::ALL {
         assert!(chart.is_postable(chart.for_purpose(purpose)), "{purpose:?}");
     }
     assert_eq!(Purpose::from_name("in_transit"), Some(Purpose::InTransit));
     assert_eq!(Purpose::from_name("pocket"), None);
-    assert_eq!(chart.get(Code::parse("2011").unwrap()).unwrap().name, "吸收存款");
-    assert!(!chart.is_postable(Code::parse("2011").unwrap()), "header accounts are not postable");
+    assert_eq!(
+        chart.get(Code::parse("2011").unwrap()).unwrap().name,
+        "吸收存款"
+    );
+    assert!(
+        !chart.is_postable(Code::parse("2011").unwrap()),
+        "header accounts are not postable"
+    );
 }
 
 #[test]
@@ -57,19 +75,34 @@ fn rejects_invalid_chart() {
         assert!(CHART.contains(from), "{from}");
         Chart::parse(&CHART.replacen(from, to, 1))
     };
-    assert!(matches!(changed("\"100102\"", "\"100101\""), Err(ChartError::Duplicate(_))));
+    assert!(matches!(
+        changed("\"100102\"", "\"100101\""),
+        Err(ChartError::Duplicate(_))
+    ));
     assert!(matches!(
         changed("\"code\": \"1003\"", "\"code\": \"1004\""),
         Err(ChartError::NoParent(..) | ChartError::NoChild(_))
     ));
-    assert!(matches!(changed("\"100102\"", "\"10010\""), Err(ChartError::Parse(_))));
-    assert!(matches!(changed("\"100102\"", "\"090102\""), Err(ChartError::Parse(_))));
     assert!(matches!(
-        changed("\"100102\", \"class\": \"asset\"", "\"100102\", \"class\": \"equity\""),
+        changed("\"100102\"", "\"10010\""),
+        Err(ChartError::Parse(_))
+    ));
+    assert!(matches!(
+        changed("\"100102\"", "\"090102\""),
+        Err(ChartError::Parse(_))
+    ));
+    assert!(matches!(
+        changed(
+            "\"100102\", \"class\": \"asset\"",
+            "\"100102\", \"class\": \"equity\""
+        ),
         Err(ChartError::Class(_))
     ));
     assert!(matches!(
-        changed("\"641101\", \"class\": \"expense\"", "\"641101\", \"class\": \"income\""),
+        changed(
+            "\"641101\", \"class\": \"expense\"",
+            "\"641101\", \"class\": \"income\""
+        ),
         Err(ChartError::Class(_))
     ));
     assert!(matches!(
@@ -79,13 +112,22 @@ fn rejects_invalid_chart() {
         ),
         Err(ChartError::Normal(_))
     ));
-    assert!(matches!(changed("业务库现金", " "), Err(ChartError::Name(_))));
-    assert!(matches!(changed(", \"purpose\": \"cash\"", ""), Err(ChartError::Purpose(Purpose::Cash))));
+    assert!(matches!(
+        changed("业务库现金", " "),
+        Err(ChartError::Name(_))
+    ));
+    assert!(matches!(
+        changed(", \"purpose\": \"cash\"", ""),
+        Err(ChartError::Purpose(Purpose::Cash))
+    ));
     assert!(matches!(
         changed("\"purpose\": \"cash\"", "\"purpose\": \"suspense\""),
         Err(ChartError::Purpose(Purpose::Suspense))
     ));
-    assert!(matches!(changed("\"purpose\"", "\"porpuse\""), Err(ChartError::Parse(_))));
+    assert!(matches!(
+        changed("\"purpose\"", "\"porpuse\""),
+        Err(ChartError::Parse(_))
+    ));
 }
 
 #[test]
@@ -95,10 +137,22 @@ fn rejects_invalid_mapping() {
         assert!(MAPPING.contains(from), "{from}");
         Mapping::parse(&MAPPING.replacen(from, to, 1), &chart)
     };
-    assert!(matches!(changed("\"201101\"", "\"2011\""), Err(MappingError::Code(_))));
-    assert!(matches!(changed("\"201101\"", "\"201199\""), Err(MappingError::Code(_))));
-    assert!(matches!(changed("\"100101\"", "\"100199\""), Err(MappingError::Code(_))));
-    assert!(matches!(changed("personal-term", "personal-current"), Err(MappingError::DuplicateProduct(_))));
+    assert!(matches!(
+        changed("\"201101\"", "\"2011\""),
+        Err(MappingError::Code(_))
+    ));
+    assert!(matches!(
+        changed("\"201101\"", "\"201199\""),
+        Err(MappingError::Code(_))
+    ));
+    assert!(matches!(
+        changed("\"100101\"", "\"100199\""),
+        Err(MappingError::Code(_))
+    ));
+    assert!(matches!(
+        changed("personal-term", "personal-current"),
+        Err(MappingError::DuplicateProduct(_))
+    ));
     assert!(matches!(
         changed("\"cash-withdrawal\"", "\"cash-deposit\""),
         Err(MappingError::Event(Event::CashDeposit))
@@ -107,7 +161,10 @@ fn rejects_invalid_mapping() {
         changed("\"other-principal\"", "\"principal\""),
         Err(MappingError::SameSides(Event::Transfer))
     ));
-    assert!(matches!(changed("\"cash-deposit\"", "\"cash\""), Err(MappingError::Parse(_))));
+    assert!(matches!(
+        changed("\"cash-deposit\"", "\"cash\""),
+        Err(MappingError::Parse(_))
+    ));
 }
 
 #[test]
@@ -116,31 +173,72 @@ fn maps_events_to_standard_codes() {
     let here = booking_entity("qingshen", "1");
     let codes = |event, product: &str, other: Option<&str>| {
         let other = other.map(class);
-        let entries = mapping.entries(event, &here, &class(product), other.as_ref(), yuan(100)).unwrap();
-        assert_eq!(entries.each_ref().map(|entry| entry.side), [Side::Debit, Side::Credit]);
+        let entries = mapping
+            .entries(event, &here, &class(product), other.as_ref(), yuan(100))
+            .unwrap();
+        assert_eq!(
+            entries.each_ref().map(|entry| entry.side),
+            [Side::Debit, Side::Credit]
+        );
         entries.map(|entry| entry.code.to_string())
     };
-    assert_eq!(codes(Event::CashDeposit, "personal-current", None), ["100101", "201101"]);
-    assert_eq!(codes(Event::Transfer, "personal-current", Some("company-current")), ["201101", "201103"]);
-    assert_eq!(codes(Event::DepositInterestAccrued, "personal-term", None), ["641102", "223102"]);
-    assert_eq!(codes(Event::DepositInterestSettled, "personal-current", None), ["223101", "201101"]);
-    assert_eq!(codes(Event::LoanDisbursed, "farmer-loan", Some("personal-current")), ["130302", "201101"]);
-    assert_eq!(codes(Event::LoanRepaid, "farmer-loan", Some("personal-current")), ["201101", "130302"]);
-    assert_eq!(codes(Event::LoanInterestAccrued, "company-loan", None), ["113201", "601101"]);
-    assert_eq!(codes(Event::LoanImpaired, "company-loan", None), ["670101", "130401"]);
+    assert_eq!(
+        codes(Event::CashDeposit, "personal-current", None),
+        ["100101", "201101"]
+    );
+    assert_eq!(
+        codes(Event::Transfer, "personal-current", Some("company-current")),
+        ["201101", "201103"]
+    );
+    assert_eq!(
+        codes(Event::DepositInterestAccrued, "personal-term", None),
+        ["641102", "223102"]
+    );
+    assert_eq!(
+        codes(Event::DepositInterestSettled, "personal-current", None),
+        ["223101", "201101"]
+    );
+    assert_eq!(
+        codes(
+            Event::LoanDisbursed,
+            "farmer-loan",
+            Some("personal-current")
+        ),
+        ["130302", "201101"]
+    );
+    assert_eq!(
+        codes(Event::LoanRepaid, "farmer-loan", Some("personal-current")),
+        ["201101", "130302"]
+    );
+    assert_eq!(
+        codes(Event::LoanInterestAccrued, "company-loan", None),
+        ["113201", "601101"]
+    );
+    assert_eq!(
+        codes(Event::LoanImpaired, "company-loan", None),
+        ["670101", "130401"]
+    );
     assert_eq!(
         codes(Event::UnitTransferSent, "personal-current", None)[1],
         chart.for_purpose(Purpose::InTransit).to_string()
     );
     let entries = |event, product: &str, other: Option<&ProductClass>, minor| {
-        mapping.entries(event, &here, &class(product), other, yuan(minor)).unwrap_err()
+        mapping
+            .entries(event, &here, &class(product), other, yuan(minor))
+            .unwrap_err()
     };
     assert!(matches!(
         entries(Event::Transfer, "personal-current", None, 1),
         MappingError::MissingCounterparty(_)
     ));
-    assert!(matches!(entries(Event::CashDeposit, "gold", None, 1), MappingError::UnknownProduct(_)));
-    assert!(matches!(entries(Event::CashDeposit, "personal-current", None, 0), MappingError::Amount));
+    assert!(matches!(
+        entries(Event::CashDeposit, "gold", None, 1),
+        MappingError::UnknownProduct(_)
+    ));
+    assert!(matches!(
+        entries(Event::CashDeposit, "personal-current", None, 0),
+        MappingError::Amount
+    ));
 }
 
 #[test]
@@ -148,9 +246,16 @@ fn applies_and_validates_overrides() {
     let (chart, mut mapping) = standard();
     let code = |text| Code::parse(text).unwrap();
     let (cash, vault, reserves) = (code("100101"), code("100102"), code("100302"));
-    let (member, branch) = (MemberId::new("qingshen").unwrap(), BranchId::new("1").unwrap());
-    mapping.add_override(&chart, member.clone(), None, cash, vault).unwrap();
-    mapping.add_override(&chart, member.clone(), Some(branch), cash, reserves).unwrap();
+    let (member, branch) = (
+        MemberId::new("qingshen").unwrap(),
+        BranchId::new("1").unwrap(),
+    );
+    mapping
+        .add_override(&chart, member.clone(), None, cash, vault)
+        .unwrap();
+    mapping
+        .add_override(&chart, member.clone(), Some(branch), cash, reserves)
+        .unwrap();
     let debit = |member, branch| {
         let entries = mapping.entries(
             Event::CashDeposit,
@@ -170,8 +275,17 @@ fn applies_and_validates_overrides() {
         Err(MappingError::Code(_))
     ));
     for (standard, replacement) in [("300101", "300201"), ("300201", "300102")] {
-        let clears = other.add_override(&chart, member.clone(), None, code(standard), code(replacement));
-        assert!(matches!(clears, Err(MappingError::Code(_))), "{standard} {replacement}");
+        let clears = other.add_override(
+            &chart,
+            member.clone(),
+            None,
+            code(standard),
+            code(replacement),
+        );
+        assert!(
+            matches!(clears, Err(MappingError::Code(_))),
+            "{standard} {replacement}"
+        );
     }
     assert!(matches!(
         other.add_override(&chart, member, None, cash, code("1001")),
@@ -184,31 +298,73 @@ fn reports_imbalances() {
     let (chart, mapping) = standard();
     let here = booking_entity("qingshen", "1");
     let mut entries = mapping
-        .entries(Event::CashDeposit, &here, &class("personal-current"), None, yuan(100))
+        .entries(
+            Event::CashDeposit,
+            &here,
+            &class("personal-current"),
+            None,
+            yuan(100),
+        )
         .unwrap()
         .to_vec();
-    assert!(TrialBalance::of(&chart, &entries).unwrap().imbalances().is_empty());
+    assert!(
+        TrialBalance::of(&chart, &entries)
+            .unwrap()
+            .imbalances()
+            .is_empty()
+    );
     let good = entries.clone();
     // Equal amounts in different branches.
     entries[1].entity = booking_entity("qingshen", "2");
-    let off: Vec<_> =
-        TrialBalance::of(&chart, &entries).unwrap().imbalances().iter().map(|i| i.difference_minor).collect();
+    let off: Vec<_> = TrialBalance::of(&chart, &entries)
+        .unwrap()
+        .imbalances()
+        .iter()
+        .map(|i| i.difference_minor)
+        .collect();
     assert_eq!(off, [100, -100]);
     // Or in two currencies.
     entries = good.clone();
     entries[1].amount = Money::new(100, "USD".parse().unwrap());
-    assert_eq!(TrialBalance::of(&chart, &entries).unwrap().imbalances().len(), 2);
+    assert_eq!(
+        TrialBalance::of(&chart, &entries)
+            .unwrap()
+            .imbalances()
+            .len(),
+        2
+    );
     entries = good.clone();
     entries[1].code = Code::parse("2011").unwrap();
-    assert!(matches!(TrialBalance::of(&chart, &entries), Err(TrialError::Code { .. })));
+    assert!(matches!(
+        TrialBalance::of(&chart, &entries),
+        Err(TrialError::Code { .. })
+    ));
     entries = good.clone();
     entries[1].amount = yuan(0);
-    assert!(matches!(TrialBalance::of(&chart, &entries), Err(TrialError::Amount { .. })));
-    let drawn =
-        mapping.entries(Event::CashWithdrawal, &here, &class("personal-current"), None, yuan(30)).unwrap();
-    let unusual = TrialBalance::of(&chart, &drawn).unwrap().abnormal_balances(&chart);
-    let actual: Vec<_> = unusual.iter().map(|u| (u.code.to_string(), u.balance_minor)).collect();
-    assert_eq!(actual, [("100101".to_owned(), -30), ("201101".to_owned(), 30)]);
+    assert!(matches!(
+        TrialBalance::of(&chart, &entries),
+        Err(TrialError::Amount { .. })
+    ));
+    let drawn = mapping
+        .entries(
+            Event::CashWithdrawal,
+            &here,
+            &class("personal-current"),
+            None,
+            yuan(30),
+        )
+        .unwrap();
+    let unusual = TrialBalance::of(&chart, &drawn)
+        .unwrap()
+        .abnormal_balances(&chart);
+    let actual: Vec<_> = unusual
+        .iter()
+        .map(|u| (u.code.to_string(), u.balance_minor))
+        .collect();
+    assert_eq!(
+        actual,
+        [("100101".to_owned(), -30), ("201101".to_owned(), 30)]
+    );
 }
 
 #[test]
@@ -228,14 +384,20 @@ fn tracks_amounts_in_transit() {
     let mut entries = book(Event::BranchTransferSent, "1", 70).to_vec();
     let open = |entries: &[Entry]| {
         let trial = TrialBalance::of(&chart, entries).unwrap();
-        trial.interbranch_balances(&chart).into_values().collect::<Vec<_>>()
+        trial
+            .interbranch_balances(&chart)
+            .into_values()
+            .collect::<Vec<_>>()
     };
     assert_eq!(open(&entries), [-70]);
     entries.extend(book(Event::BranchTransferReceived, "2", 70));
     assert_eq!(open(&entries), [0]);
     entries.extend(book(Event::UnitTransferSent, "1", 5));
     let trial = TrialBalance::of(&chart, &entries).unwrap();
-    assert_eq!(trial.group_balance(&chart, Purpose::InTransit), BTreeMap::from([(Currency::CNY, -5)]));
+    assert_eq!(
+        trial.group_balance(&chart, Purpose::InTransit),
+        BTreeMap::from([(Currency::CNY, -5)])
+    );
     assert!(trial.imbalances().is_empty());
 }
 
@@ -334,7 +496,12 @@ proptest! {
 }
 
 fn line(code: &str, side: Side, amount: Money) -> Entry {
-    Entry { entity: booking_entity("qingshen", "1"), code: Code::parse(code).unwrap(), side, amount }
+    Entry {
+        entity: booking_entity("qingshen", "1"),
+        code: Code::parse(code).unwrap(),
+        side,
+        amount,
+    }
 }
 
 #[test]
@@ -346,45 +513,103 @@ fn validates_vouchers() {
     let wrong = [
         (vec![], VoucherError::Count),
         (vec![line("660101", Debit, yuan(100))], VoucherError::Count),
-        (vec![line("660101", Debit, yuan(100)); 101], VoucherError::Count),
-        (vec![line("660101", Debit, yuan(100)), line("100101", Credit, yuan(99))], unbalanced),
-        (vec![line("660101", Debit, yuan(0)), line("100101", Credit, yuan(0))], VoucherError::Amount),
-        (vec![line("660101", Debit, yuan(i64::MAX)); 2], VoucherError::TooLarge),
         (
-            vec![line("660101", Debit, yuan(100)), line("100101", Credit, dollars)],
+            vec![line("660101", Debit, yuan(100)); 101],
+            VoucherError::Count,
+        ),
+        (
+            vec![
+                line("660101", Debit, yuan(100)),
+                line("100101", Credit, yuan(99)),
+            ],
+            unbalanced,
+        ),
+        (
+            vec![
+                line("660101", Debit, yuan(0)),
+                line("100101", Credit, yuan(0)),
+            ],
+            VoucherError::Amount,
+        ),
+        (
+            vec![line("660101", Debit, yuan(i64::MAX)); 2],
+            VoucherError::TooLarge,
+        ),
+        (
+            vec![
+                line("660101", Debit, yuan(100)),
+                line("100101", Credit, dollars),
+            ],
             VoucherError::Currencies(Currency::CNY, dollars.currency),
         ),
         (
-            vec![line("6601", Debit, yuan(100)), line("100101", Credit, yuan(100))],
+            vec![
+                line("6601", Debit, yuan(100)),
+                line("100101", Credit, yuan(100)),
+            ],
             VoucherError::Code(Code::parse("6601").unwrap()),
         ),
     ];
     for (entries, error) in wrong {
         assert_eq!(voucher::total(&chart, &entries), Err(error));
     }
-    let rent =
-        [line("660101", Debit, yuan(70)), line("660101", Debit, yuan(30)), line("100101", Credit, yuan(100))];
+    let rent = [
+        line("660101", Debit, yuan(70)),
+        line("660101", Debit, yuan(30)),
+        line("100101", Credit, yuan(100)),
+    ];
     assert_eq!(voucher::total(&chart, &rent), Ok(yuan(100)));
 
     // Control accounts reject manual postings.
-    let of_products = ["personal-current", "personal-term", "company-current", "company-term", "notice"]
-        .map(|product| (Event::DepositInterestSettled, product));
+    let of_products = [
+        "personal-current",
+        "personal-term",
+        "company-current",
+        "company-term",
+        "notice",
+    ]
+    .map(|product| (Event::DepositInterestSettled, product));
     let of_loans = ["personal-loan", "farmer-loan", "company-loan"];
-    let of_loans = of_loans.map(|product| [(Event::LoanRepaid, product), (Event::LoanInterestPaid, product)]);
+    let of_loans = of_loans.map(|product| {
+        [
+            (Event::LoanRepaid, product),
+            (Event::LoanInterestPaid, product),
+        ]
+    });
     let mut codes = Vec::new();
-    for (event, product) in of_products.into_iter().chain(of_loans.into_iter().flatten()) {
+    for (event, product) in of_products
+        .into_iter()
+        .chain(of_loans.into_iter().flatten())
+    {
         let other = class("personal-current");
         let entries = mapping
-            .entries(event, &booking_entity("qingshen", "1"), &class(product), Some(&other), yuan(1))
+            .entries(
+                event,
+                &booking_entity("qingshen", "1"),
+                &class(product),
+                Some(&other),
+                yuan(1),
+            )
             .unwrap();
         codes.extend(entries.map(|entry| entry.code));
     }
     let manual = [Purpose::Cash, Purpose::Exchange, Purpose::RetainedProfit];
-    codes.extend(Purpose::ALL.into_iter().filter(|p| !manual.contains(p)).map(|p| chart.for_purpose(p)));
+    codes.extend(
+        Purpose::ALL
+            .into_iter()
+            .filter(|p| !manual.contains(p))
+            .map(|p| chart.for_purpose(p)),
+    );
     for code in codes {
-        let entries = [line("660101", Debit, yuan(1)), line(&code.to_string(), Credit, yuan(1))];
+        let entries = [
+            line("660101", Debit, yuan(1)),
+            line(&code.to_string(), Credit, yuan(1)),
+        ];
         let error = voucher::total(&chart, &entries).unwrap_err();
-        assert!(error.to_string().contains("cannot be posted manually"), "{error}");
+        assert!(
+            error.to_string().contains("cannot be posted manually"),
+            "{error}"
+        );
     }
     for purpose in manual {
         let code = chart.for_purpose(purpose).to_string();
@@ -416,15 +641,33 @@ fn year_end_zeroes_income_and_expense() {
             line("602101", Debit, yuan(100)),
             line("660101", Credit, yuan(30)),
         ],
-        vec![line("601101", Debit, dollars(5)), line("641101", Credit, dollars(5))],
+        vec![
+            line("601101", Debit, dollars(5)),
+            line("641101", Credit, dollars(5)),
+        ],
     ];
     assert_eq!(closing, expected);
     for posting in &closing {
         trial.merge(&TrialBalance::of(&chart, posting).unwrap());
     }
     assert!(trial.imbalances().is_empty());
-    assert!(year_end::closing_entries(&chart, &trial).unwrap().is_empty(), "nothing left to close");
-    let loss = [line("641101", Debit, yuan(3)), line("100101", Credit, yuan(3))];
-    let loss = year_end::closing_entries(&chart, &TrialBalance::of(&chart, &loss).unwrap()).unwrap();
-    assert_eq!(loss, [vec![line("410401", Debit, yuan(3)), line("641101", Credit, yuan(3))]]);
+    assert!(
+        year_end::closing_entries(&chart, &trial)
+            .unwrap()
+            .is_empty(),
+        "nothing left to close"
+    );
+    let loss = [
+        line("641101", Debit, yuan(3)),
+        line("100101", Credit, yuan(3)),
+    ];
+    let loss =
+        year_end::closing_entries(&chart, &TrialBalance::of(&chart, &loss).unwrap()).unwrap();
+    assert_eq!(
+        loss,
+        [vec![
+            line("410401", Debit, yuan(3)),
+            line("641101", Credit, yuan(3))
+        ]]
+    );
 }

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use axum::extract::{FromRequestParts, MatchedPath};
 use dujiang_bank_domain::AccountNumber;
 use dujiang_sdk::{
-    Authenticated, Code, Failure, Problem, Rejection, Reply, RequestKey, StoredResponse, Transaction,
-    TransactionBody, UnitContext,
+    Authenticated, Code, Failure, Problem, Rejection, Reply, RequestKey, StoredResponse,
+    Transaction, TransactionBody, UnitContext,
 };
 use http::Uri;
 use http::request::Parts;
@@ -55,23 +55,39 @@ pub(crate) enum Submission {
     /// Booked or rejected.
     Decided(InstructionResult),
     /// Waiting for a second officer.
-    Pending { order: Box<OfficerOrder>, replayed: bool },
+    Pending {
+        order: Box<OfficerOrder>,
+        replayed: bool,
+    },
 }
 
 impl FromRequestParts<Arc<ApiState>> for Access {
     type Rejection = Rejection;
 
-    async fn from_request_parts(parts: &mut Parts, state: &Arc<ApiState>) -> Result<Self, Rejection> {
-        let route = parts.extensions.get::<MatchedPath>().map_or("", MatchedPath::as_str);
+    async fn from_request_parts(
+        parts: &mut Parts,
+        state: &Arc<ApiState>,
+    ) -> Result<Self, Rejection> {
+        let route = parts
+            .extensions
+            .get::<MatchedPath>()
+            .map_or("", MatchedPath::as_str);
         let scope = Scope::of_endpoint(parts.method.as_str(), route);
-        let (Some(scope), Some(Authenticated { claims, context })) = (scope, parts.extensions.remove())
+        let (Some(scope), Some(Authenticated { claims, context })) =
+            (scope, parts.extensions.remove())
         else {
             return Err(denied("the endpoint has no access rule").into());
         };
         let principal = Principal::new(claims)?;
         principal.require(scope)?;
         let routing = Routing::new(context.clone());
-        Ok(Self { state: Arc::clone(state), context, routing, principal, uri: parts.uri.clone() })
+        Ok(Self {
+            state: Arc::clone(state),
+            context,
+            routing,
+            principal,
+            uri: parts.uri.clone(),
+        })
     }
 }
 
@@ -97,8 +113,10 @@ impl Access {
         claims: serde_json::Value,
     ) -> Result<Self, Failure> {
         let claims = serde_json::from_value(claims).map_err(|error| internal_error(&error))?;
-        let (principal, routing) =
-            (Principal::new(Arc::new(claims)).map_err(Failure::Rejected)?, Routing::new(context.clone()));
+        let (principal, routing) = (
+            Principal::new(Arc::new(claims)).map_err(Failure::Rejected)?,
+            Routing::new(context.clone()),
+        );
         Ok(Self {
             state: Arc::clone(state),
             context: context.clone(),
@@ -110,13 +128,19 @@ impl Access {
 
     /// The most instructions that [`Self::submit_all`] should get at once.
     pub(super) fn batch_max(&self) -> usize {
-        if self.is_officer() { OFFICER_BATCH_MAX } else { BATCH_MAX }
+        if self.is_officer() {
+            OFFICER_BATCH_MAX
+        } else {
+            BATCH_MAX
+        }
     }
 
     /// The member to which results that span members must be restricted. `None` for the centre, and for customers, who
     /// reach only their own data.
     pub(crate) fn member_filter(&self) -> Option<&str> {
-        self.principal.member().filter(|_| !self.principal.is_group_wide(Mode::Read))
+        self.principal
+            .member()
+            .filter(|_| !self.principal.is_group_wide(Mode::Read))
     }
 
     /// The stored form of an idempotency key from the request body.
@@ -129,12 +153,21 @@ impl Access {
         if self.principal.is_group_wide(Mode::Write) {
             return Ok(&self.context);
         }
-        Err(Failure::Rejected(denied("this operation is reserved for channels of member 0000")))
+        Err(Failure::Rejected(denied(
+            "this operation is reserved for channels of member 0000",
+        )))
     }
 
     /// Reads data of the account, customer or member in the request path.
     pub(super) async fn read<W: TransactionBody>(&self, work: &W) -> Result<W::Output, Failure> {
-        self.context.read(&Guarded { access: self, mode: Mode::Read, work }).await.map_err(reject_unstorable)
+        self.context
+            .read(&Guarded {
+                access: self,
+                mode: Mode::Read,
+                work,
+            })
+            .await
+            .map_err(reject_unstorable)
     }
 
     /// Reads the account in the request path, batched with other requests. Owners and channels need no further query.
@@ -145,16 +178,28 @@ impl Access {
             Err(Failure::Rejected(_)) => None,
             Err(_) => return found,
         };
-        if self.is_officer() || self.principal.reach(Mode::Read, owner.as_ref(), false).is_err() {
+        if self.is_officer()
+            || self
+                .principal
+                .reach(Mode::Read, owner.as_ref(), false)
+                .is_err()
+        {
             Box::pin(self.read(&NoWork)).await?;
         }
         found
     }
 
     /// Writes metadata of the account in the request path. No limit applies, so the work must not post.
-    pub(super) async fn annotate<W: TransactionBody>(&self, work: &W) -> Result<W::Output, Failure> {
+    pub(super) async fn annotate<W: TransactionBody>(
+        &self,
+        work: &W,
+    ) -> Result<W::Output, Failure> {
         self.context
-            .write(&Guarded { access: self, mode: Mode::Write, work })
+            .write(&Guarded {
+                access: self,
+                mode: Mode::Write,
+                work,
+            })
             .await
             .map_err(reject_unstorable)
     }
@@ -167,7 +212,9 @@ impl Access {
         if accounts.is_empty() {
             return Ok(HashMap::new());
         }
-        self.context.read(&DebitDenials(&self.principal, accounts)).await
+        self.context
+            .read(&DebitDenials(&self.principal, accounts))
+            .await
     }
 
     /// Runs an idempotent write on the account in the request path.
@@ -178,7 +225,14 @@ impl Access {
     ) -> Result<Reply, Failure> {
         self.deny_officer()?;
         self.context
-            .once(key, &Guarded { access: self, mode: Mode::Write, work })
+            .once(
+                key,
+                &Guarded {
+                    access: self,
+                    mode: Mode::Write,
+                    work,
+                },
+            )
             .await
             .map_err(reject_unstorable)
     }
@@ -189,7 +243,10 @@ impl Access {
         if let HoldAction::Capture { to, .. } = command.action {
             self.require_capacity(&InstructionKind::transfer(self.unit(), command.account, to))?;
         }
-        self.state.holds.submit(&self.context, (self.principal.clone(), command)).await
+        self.state
+            .holds
+            .submit(&self.context, (self.principal.clone(), command))
+            .await
     }
 
     /// Rejects a transfer to a unit for which too many are waiting, before it costs any database work.
@@ -197,7 +254,9 @@ impl Access {
         if matches!(kind, InstructionKind::Transfer { to, same_unit: false, .. } if self.unit().is_congested(to.slot()))
         {
             let detail = "too many transfers are waiting for the payee's unit; retry later with the same key";
-            return Err(Failure::Rejected(Problem::new(Code::RateLimited, detail).with_retry_after(1)));
+            return Err(Failure::Rejected(
+                Problem::new(Code::RateLimited, detail).with_retry_after(1),
+            ));
         }
         Ok(())
     }
@@ -205,16 +264,24 @@ impl Access {
     /// Only tasks pass an officer's limits.
     fn deny_officer(&self) -> Result<(), Failure> {
         if self.is_officer() {
-            return Err(Failure::Rejected(denied("this operation is not available to officers")));
+            return Err(Failure::Rejected(denied(
+                "this operation is not available to officers",
+            )));
         }
         Ok(())
     }
 
     /// Executes a task once, or queues it for approval.
     pub(super) async fn execute(&self, key: &RequestKey, task: Task) -> Result<Reply, Failure> {
-        let work =
-            SubmitTask { context: &self.context, principal: &self.principal, task: &task, key: key.as_str() };
-        Box::pin(self.context.once(key, &work)).await.map_err(reject_unstorable)
+        let work = SubmitTask {
+            context: &self.context,
+            principal: &self.principal,
+            task: &task,
+            key: key.as_str(),
+        };
+        Box::pin(self.context.once(key, &work))
+            .await
+            .map_err(reject_unstorable)
     }
 
     /// Approves or rejects a pending order.
@@ -224,8 +291,16 @@ impl Access {
         order: Uuid,
         approved: bool,
     ) -> Result<Reply, Failure> {
-        let work = ReviewOrder { context: &self.context, principal: &self.principal, order, approved };
-        self.context.once(key, &work).await.map_err(reject_unstorable)
+        let work = ReviewOrder {
+            context: &self.context,
+            principal: &self.principal,
+            order,
+            approved,
+        };
+        self.context
+            .once(key, &work)
+            .await
+            .map_err(reject_unstorable)
     }
 
     /// Submits a cash movement, transfer or payment. The batch authorizes it from the account row that it locks anyway.
@@ -236,14 +311,22 @@ impl Access {
     ) -> Result<Reply, Failure> {
         self.require_capacity(&order.kind)?;
         if !self.is_officer() && value_day.is_none() {
-            return self.state.postings.submit(&self.context, (self.principal.clone(), order)).await?.reply();
+            return self
+                .state
+                .postings
+                .submit(&self.context, (self.principal.clone(), order))
+                .await?
+                .reply();
         }
         // The key is bound to the task, not to the request, so a retry may use another endpoint.
         let task = Task::from_instruction(&order, value_day);
         let content = serde_json::to_vec(&task).map_err(|error| internal_error(&error))?;
         let caller = caller_name(self.principal.claims());
-        Box::pin(self.execute(&RequestKey::new(order.key.as_str(), &[caller.as_bytes(), &content]), task))
-            .await
+        Box::pin(self.execute(
+            &RequestKey::new(order.key.as_str(), &[caller.as_bytes(), &content]),
+            task,
+        ))
+        .await
     }
 
     /// Submits instructions, each authorized as by [`Access::submit`]. Results are in input order.
@@ -252,25 +335,46 @@ impl Access {
         orders: Vec<PostingInstruction>,
     ) -> Result<Vec<Result<Submission, Failure>>, Failure> {
         if !self.is_officer() {
-            let checks: Vec<_> = orders.iter().map(|order| self.require_capacity(&order.kind)).collect();
-            let admitted = orders.into_iter().zip(&checks).filter(|(_, check)| check.is_ok());
-            let admitted = admitted.map(|(order, _)| (self.principal.clone(), order)).collect();
-            let mut responses = self.state.postings.submit_all(&self.context, admitted).await.into_iter();
-            let mut next =
-                || responses.next().unwrap_or_else(|| Err(Failure::internal("an instruction has no result")));
+            let checks: Vec<_> = orders
+                .iter()
+                .map(|order| self.require_capacity(&order.kind))
+                .collect();
+            let admitted = orders
+                .into_iter()
+                .zip(&checks)
+                .filter(|(_, check)| check.is_ok());
+            let admitted = admitted
+                .map(|(order, _)| (self.principal.clone(), order))
+                .collect();
+            let mut responses = self
+                .state
+                .postings
+                .submit_all(&self.context, admitted)
+                .await
+                .into_iter();
+            let mut next = || {
+                responses
+                    .next()
+                    .unwrap_or_else(|| Err(Failure::internal("an instruction has no result")))
+            };
             return Ok(checks
                 .into_iter()
                 .map(|check| check.and_then(|()| next()).map(Submission::Decided))
                 .collect());
         }
         if orders.len() > OFFICER_BATCH_MAX {
-            let detail =
-                format!("an officer submits at most {OFFICER_BATCH_MAX} transfers per request; split it");
+            let detail = format!(
+                "an officer submits at most {OFFICER_BATCH_MAX} transfers per request; split it"
+            );
             return Err(Failure::rejected(Code::RequestInvalid, detail));
         }
         let mut results = Vec::with_capacity(orders.len());
         for order in orders {
-            results.push(self.submit(order, None).await.and_then(|reply| Submission::of(&reply)));
+            results.push(
+                self.submit(order, None)
+                    .await
+                    .and_then(|reply| Submission::of(&reply)),
+            );
         }
         Ok(results)
     }
@@ -364,7 +468,13 @@ impl TransactionBody for NoWork {
 
 /// Reports request values that PostgreSQL cannot represent as validation errors, whichever field carried them.
 fn reject_unstorable(failure: Failure) -> Failure {
-    let Failure::Internal { source: Some(error), .. } = &failure else { return failure };
+    let Failure::Internal {
+        source: Some(error),
+        ..
+    } = &failure
+    else {
+        return failure;
+    };
     let detail = match error.code() {
         Some(&SqlState::CHARACTER_NOT_IN_REPERTOIRE | &SqlState::UNTRANSLATABLE_CHARACTER) => {
             "a text contains a NUL character; remove it"

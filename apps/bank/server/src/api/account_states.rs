@@ -113,7 +113,12 @@ pub(super) async fn change_account_state(
 ) -> Result<Reply, Rejection> {
     let account = input::routed_account(&access, &account)?;
     let (step, to) = write.body.check(&access, account).await?;
-    let task = Task::AccountStep { account, step, to, text: write.body.text };
+    let task = Task::AccountStep {
+        account,
+        step,
+        to,
+        text: write.body.text,
+    };
     Ok(access.execute(&write.key, task).await?)
 }
 
@@ -125,7 +130,10 @@ impl StepRequest {
         account: AccountNumber,
     ) -> Result<(LifecycleTransition, Option<AccountNumber>), Failure> {
         input::text(&self.text).map_err(Failure::Rejected)?;
-        let to = access.resolver().resolve_optional(self.to.as_deref()).await?;
+        let to = access
+            .resolver()
+            .resolve_optional(self.to.as_deref())
+            .await?;
         let invalid = |detail| Err(Failure::rejected(Code::RequestInvalid, detail));
         match to {
             Some(_) if self.step != LifecycleTransition::Close => {
@@ -156,10 +164,23 @@ pub(super) async fn place_block(
     write: Write<BlockRequest>,
 ) -> Result<Reply, Rejection> {
     let account = input::routed_account(&access, &account)?;
-    let BlockRequest { scope, reason, note, amount, until } = write.body;
+    let BlockRequest {
+        scope,
+        reason,
+        note,
+        amount,
+        until,
+    } = write.body;
     let amount = amount.as_ref().map(Amount::check).transpose()?;
     input::text(&note)?;
-    let task = Task::Block { account, scope, reason, note, amount, until };
+    let task = Task::Block {
+        account,
+        scope,
+        reason,
+        note,
+        amount,
+        until,
+    };
     Ok(access.execute(&write.key, task).await?)
 }
 
@@ -181,9 +202,17 @@ pub(super) async fn lift_block(
     write: Write<LiftRequest>,
 ) -> Result<Reply, Rejection> {
     let account = input::routed_account(&access, &account)?;
-    let number = block.parse::<i32>().ok().filter(|number| *number > 0 && number.to_string() == block);
-    let number =
-        number.ok_or_else(|| Rejection::new(Code::NotFound, "a block number must be a positive integer"))?;
-    let task = Task::Lift { account, block: number, reason: write.body.reason };
+    let number = block
+        .parse::<i32>()
+        .ok()
+        .filter(|number| *number > 0 && number.to_string() == block);
+    let number = number.ok_or_else(|| {
+        Rejection::new(Code::NotFound, "a block number must be a positive integer")
+    })?;
+    let task = Task::Lift {
+        account,
+        block: number,
+        reason: write.body.reason,
+    };
     Ok(access.execute(&write.key, task).await?)
 }

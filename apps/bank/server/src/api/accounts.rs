@@ -5,7 +5,9 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, State};
 use dujiang_bank_domain::{AccountNumber, Money};
-use dujiang_sdk::{Code, Failure, Parameters, Rejection, Reply, Transaction, TransactionBody, Write};
+use dujiang_sdk::{
+    Code, Failure, Parameters, Rejection, Reply, Transaction, TransactionBody, Write,
+};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use tokio_postgres::Row;
@@ -54,8 +56,11 @@ pub(super) async fn open_account(
     write: Write<AccountRequest>,
 ) -> Result<Reply, Rejection> {
     input::routed_customer(&access, &customer)?;
-    let opening = OpenAccount::new(customer, write.body, state.require_kyc, access.resolver()).await?;
-    Ok(access.execute(&write.key, Task::Opening(Box::new(opening))).await?)
+    let opening =
+        OpenAccount::new(customer, write.body, state.require_kyc, access.resolver()).await?;
+    Ok(access
+        .execute(&write.key, Task::Opening(Box::new(opening)))
+        .await?)
 }
 
 /// Returns an account with its balance.
@@ -86,7 +91,10 @@ pub(super) struct EntriesQuery {
 
 /// An entry of an account.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-#[expect(clippy::struct_field_names, reason = "the field names are part of the API")]
+#[expect(
+    clippy::struct_field_names,
+    reason = "the field names are part of the API"
+)]
 pub(super) struct Entry {
     /// Entry number; increases within an account.
     entry: i64,
@@ -144,12 +152,23 @@ impl TransactionBody for ListEntries {
             return Err(account_not_found(self.account));
         }
         // The extra row indicates whether there is a next page.
-        let rows = tx.query(ENTRIES, &[&account, &self.before, &(i64::from(self.limit) + 1)]).await?;
+        let rows = tx
+            .query(
+                ENTRIES,
+                &[&account, &self.before, &(i64::from(self.limit) + 1)],
+            )
+            .await?;
         let more = rows.len() > usize::from(self.limit);
-        let entries =
-            rows.iter().take(usize::from(self.limit)).map(Entry::from_row).collect::<Result<Vec<_>, _>>()?;
+        let entries = rows
+            .iter()
+            .take(usize::from(self.limit))
+            .map(Entry::from_row)
+            .collect::<Result<Vec<_>, _>>()?;
         let next_before = entries.last().filter(|_| more).map(|last| last.entry);
-        Ok(Entries { entries, next_before })
+        Ok(Entries {
+            entries,
+            next_before,
+        })
     }
 }
 
@@ -166,9 +185,16 @@ pub(super) async fn list_entries(
 ) -> Result<Json<Entries>, Rejection> {
     let limit = page.limit.unwrap_or(PAGE_DEFAULT);
     if !(1..=PAGE_MAX).contains(&limit) {
-        return Err(Rejection::new(Code::RequestInvalid, format!("limit must be between 1 and {PAGE_MAX}")));
+        return Err(Rejection::new(
+            Code::RequestInvalid,
+            format!("limit must be between 1 and {PAGE_MAX}"),
+        ));
     }
     let account = input::routed_account(&access, &account)?;
-    let work = ListEntries { account, before: page.before.unwrap_or(i64::MAX), limit };
+    let work = ListEntries {
+        account,
+        before: page.before.unwrap_or(i64::MAX),
+        limit,
+    };
     Ok(Json(access.read(&work).await?))
 }

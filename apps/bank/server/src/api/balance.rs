@@ -106,22 +106,34 @@ impl TransactionBody for GetBalance {
         let minor = match self.when {
             When::Moment(at) => {
                 let row = tx.query_opt(AT, &[&number, &at]).await?;
-                row.map(|row| row.try_get("minor")).transpose()?.unwrap_or_default()
+                row.map(|row| row.try_get("minor"))
+                    .transpose()?
+                    .unwrap_or_default()
             }
             When::BookingDay(day) => opening_balance(tx, self.account, after(day)?).await?,
             When::ValueDay(day) => {
                 let booked = opening_balance(tx, self.account, after(day)?).await?;
                 let row = tx.query_opt(SHIFTED, &[&number, &day]).await?;
-                let shifted = row.map(|row| row.try_get("minor")).transpose()?.unwrap_or_default();
-                booked.checked_add(shifted).ok_or_else(|| Failure::internal("balance overflow"))?
+                let shifted = row
+                    .map(|row| row.try_get("minor"))
+                    .transpose()?
+                    .unwrap_or_default();
+                booked
+                    .checked_add(shifted)
+                    .ok_or_else(|| Failure::internal("balance overflow"))?
             }
         };
-        Ok(BalanceAsOf { account: number, as_of: self.as_of, balance: Money::new(minor, currency) })
+        Ok(BalanceAsOf {
+            account: number,
+            as_of: self.as_of,
+            balance: Money::new(minor, currency),
+        })
     }
 }
 
 fn after(day: Date) -> Result<Date, Failure> {
-    day.tomorrow().map_err(|_| Failure::rejected(Code::RequestInvalid, "the date is out of range"))
+    day.tomorrow()
+        .map_err(|_| Failure::rejected(Code::RequestInvalid, "the date is out of range"))
 }
 
 /// Returns the balance at a time or at the end of a day.
@@ -137,5 +149,13 @@ pub(super) async fn get_balance(
 ) -> Result<Json<BalanceAsOf>, Rejection> {
     let account = input::routed_account(&access, &account)?;
     let when = as_of.when()?;
-    Ok(Json(access.read(&GetBalance { account, as_of, when }).await?))
+    Ok(Json(
+        access
+            .read(&GetBalance {
+                account,
+                as_of,
+                when,
+            })
+            .await?,
+    ))
 }

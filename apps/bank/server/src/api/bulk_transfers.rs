@@ -84,7 +84,10 @@ impl BulkOutcome {
     fn of(key: String, response: Result<Submission, Problem>) -> Self {
         let (outcome, replayed) = match response {
             Ok(Submission::Decided(response)) => (response.outcome, response.replayed),
-            Ok(Submission::Pending { order: instruction, replayed }) => {
+            Ok(Submission::Pending {
+                order: instruction,
+                replayed,
+            }) => {
                 return Self {
                     key,
                     status: 202,
@@ -99,7 +102,14 @@ impl BulkOutcome {
         match outcome {
             Ok(receipt) => {
                 let status = receipt.status().as_u16();
-                Self { key, status, replayed, receipt: Some(receipt), problem: None, order: None }
+                Self {
+                    key,
+                    status,
+                    replayed,
+                    receipt: Some(receipt),
+                    problem: None,
+                    order: None,
+                }
             }
             Err(problem) => Self {
                 key,
@@ -121,7 +131,12 @@ impl BulkTransfer {
         default_payer: AccountNumber,
         payers: &ResolvedAccounts,
     ) -> (String, Result<PostingInstruction, Problem>) {
-        let request = TransferRequest { to: self.to, amount: self.amount, text: self.text, value_day: None };
+        let request = TransferRequest {
+            to: self.to,
+            amount: self.amount,
+            text: self.text,
+            value_day: None,
+        };
         let instruction = check_key(&self.key).and_then(|key| {
             let from = self.from.as_deref().map_or(Ok(default_payer), |number| payers.get(number))?;
             access.require(from.slot()).map_err(|_| {
@@ -155,16 +170,32 @@ pub(super) async fn transfer_all(
     let account = input::routed_account(&access, &account)?;
     let transfers = write.body.transfers;
     if !(1..=TRANSFERS_MAX).contains(&transfers.len()) {
-        return Err(Rejection::new(Code::RequestInvalid, format!("send 1 to {TRANSFERS_MAX} transfers")));
+        return Err(Rejection::new(
+            Code::RequestInvalid,
+            format!("send 1 to {TRANSFERS_MAX} transfers"),
+        ));
     }
 
-    let numbers = transfers.iter().filter_map(|transfer| transfer.from.as_deref()).collect();
+    let numbers = transfers
+        .iter()
+        .filter_map(|transfer| transfer.from.as_deref())
+        .collect();
     let payers = access.resolver().resolve_all(numbers).await?;
-    let (keys, instructions): (Vec<_>, Vec<_>) =
-        transfers.into_iter().map(|transfer| transfer.into_instruction(&access, account, &payers)).unzip();
+    let (keys, instructions): (Vec<_>, Vec<_>) = transfers
+        .into_iter()
+        .map(|transfer| transfer.into_instruction(&access, account, &payers))
+        .unzip();
     let (written, responses) = submit_each(&access, instructions).await?;
-    let outcomes = keys.into_iter().zip(responses).map(|(key, response)| BulkOutcome::of(key, response));
-    Ok((written, Json(BulkOutcomes { outcomes: outcomes.collect() })))
+    let outcomes = keys
+        .into_iter()
+        .zip(responses)
+        .map(|(key, response)| BulkOutcome::of(key, response));
+    Ok((
+        written,
+        Json(BulkOutcomes {
+            outcomes: outcomes.collect(),
+        }),
+    ))
 }
 
 /// Submits the valid instructions and returns one result per input. An error guarantees that none was
@@ -182,7 +213,10 @@ pub(super) async fn submit_each(
         .into_iter()
         .map(|instruction| {
             instruction.map_or_else(Some, |instruction| {
-                submitted.push(PostingInstruction { posting: ids.next(), ..instruction });
+                submitted.push(PostingInstruction {
+                    posting: ids.next(),
+                    ..instruction
+                });
                 None
             })
         })
@@ -219,8 +253,12 @@ fn written_header(responses: &[Result<Submission, Failure>]) -> HeaderMap {
         Ok(Submission::Decided(response)) => response.outcome.as_ref().ok(),
         _ => None,
     });
-    let prefixes: BTreeSet<u128> = receipts.map(|receipt| receipt.posting.as_u128() >> COUNT_BITS).collect();
-    let is_known = !responses.iter().any(|response| matches!(response, Err(Failure::Unknown { .. })));
+    let prefixes: BTreeSet<u128> = receipts
+        .map(|receipt| receipt.posting.as_u128() >> COUNT_BITS)
+        .collect();
+    let is_known = !responses
+        .iter()
+        .any(|response| matches!(response, Err(Failure::Unknown { .. })));
     if is_known && (1..=PREFIXES_MAX).contains(&prefixes.len()) {
         let text = |prefix: u128| {
             let mut id = Uuid::from_u128(prefix << COUNT_BITS).to_string();
@@ -260,8 +298,15 @@ mod tests {
     use crate::ledger::posting::{PostingKind, PostingState};
 
     fn done(posting: Uuid) -> Submission {
-        let receipt = Receipt { posting, kind: PostingKind::Transfer, state: PostingState::Completed };
-        Submission::Decided(InstructionResult { outcome: Ok(receipt), replayed: false })
+        let receipt = Receipt {
+            posting,
+            kind: PostingKind::Transfer,
+            state: PostingState::Completed,
+        };
+        Submission::Decided(InstructionResult {
+            outcome: Ok(receipt),
+            replayed: false,
+        })
     }
 
     #[test]
@@ -274,8 +319,14 @@ mod tests {
         assert_eq!(written_header(&responses)[HEADER_WRITTEN], prefix);
         // A replayed posting has a different prefix.
         responses.push(Ok(done(sequential_ids().next().unwrap())));
-        assert_eq!(written_header(&responses)[HEADER_WRITTEN].len(), 2 * ID_PREFIX + 1);
-        responses.push(Err(Failure::Unknown { reason: "the connection broke", source: None }));
+        assert_eq!(
+            written_header(&responses)[HEADER_WRITTEN].len(),
+            2 * ID_PREFIX + 1
+        );
+        responses.push(Err(Failure::Unknown {
+            reason: "the connection broke",
+            source: None,
+        }));
         assert!(written_header(&responses).is_empty());
     }
 }

@@ -114,7 +114,14 @@ pub(super) async fn take_cut_off(
     write: Write<CutOffRequest>,
 ) -> Result<Reply, Rejection> {
     input::routed_account(&access, &account)?;
-    Ok(access.execute(&write.key, Task::CutOff { day: write.body.day }).await?)
+    Ok(access
+        .execute(
+            &write.key,
+            Task::CutOff {
+                day: write.body.day,
+            },
+        )
+        .await?)
 }
 
 /// Delays the closing of the business day for up to a minute. Payments continue. Reserved for the centre.
@@ -129,5 +136,12 @@ pub(super) async fn hold_closing(
     write: Write<ClosingHold>,
 ) -> Result<Reply, Rejection> {
     input::routed_account(&access, &account)?;
-    Ok(access.execute(&write.key, Task::ClosingHold { seconds: write.body.seconds }).await?)
+    Ok(access
+        .execute(
+            &write.key,
+            Task::ClosingHold {
+                seconds: write.body.seconds,
+            },
+        )
+        .await?)
 }

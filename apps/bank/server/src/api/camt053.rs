@@ -29,8 +29,7 @@ use crate::operations::payments::status::reason;
 const ENTRIES_MAX: i64 = 20_000;
 
 const CLOSED: &str = "SELECT FROM closed_days WHERE day = $1";
-const ACCOUNT: &str =
-    "SELECT currency, opened_on, name FROM accounts JOIN customers USING (customer) WHERE account = $1";
+const ACCOUNT: &str = "SELECT currency, opened_on, name FROM accounts JOIN customers USING (customer) WHERE account = $1";
 /// Entries with their payment, which for a return is the returned one, its parties and exchange rates.
 /// With an equality on the day, a scan of the whole primary key would satisfy the order too.
 const ENTRIES: &str = "
@@ -67,13 +66,16 @@ impl TransactionBody for GetStatement {
             BoundStatement::new(ENTRIES, &[&number, &self.day, &limit]),
         ];
         let [closed, account, entries] = tx.batch(&calls).await?;
-        let account = account.first().ok_or_else(|| account_not_found(self.account))?;
+        let account = account
+            .first()
+            .ok_or_else(|| account_not_found(self.account))?;
         if closed.is_empty() || account.try_get::<_, Date>("opened_on")? > self.day {
             let detail = format!("{} is not a closed business day of the account", self.day);
             return Err(Failure::rejected(BankCode::DayRejected, detail));
         }
         if i64::try_from(entries.len()).unwrap_or(i64::MAX) > ENTRIES_MAX {
-            let detail = format!("the day has more than {ENTRIES_MAX} entries; use the paginated statement");
+            let detail =
+                format!("the day has more than {ENTRIES_MAX} entries; use the paginated statement");
             return Err(Failure::rejected(Code::Rejected, detail));
         }
 
@@ -83,14 +85,20 @@ impl TransactionBody for GetStatement {
 }
 
 impl GetStatement {
-    fn statement(&self, account: &Row, opening_minor: i64, entries: &[Row]) -> Result<Statement, Failure> {
+    fn statement(
+        &self,
+        account: &Row,
+        opening_minor: i64,
+        entries: &[Row],
+    ) -> Result<Statement, Failure> {
         let currency = currency_of(account)?;
         let entries = entries.iter().map(|row| self.entry(row, currency));
         let entries = entries.collect::<Result<Vec<_>, Failure>>()?;
 
         let opening = Money::new(opening_minor, currency);
         let amounts = std::iter::once(opening).chain(entries.iter().map(|entry| entry.amount));
-        let closing = Money::checked_sum(currency, amounts).map_err(|error| internal_error(&error))?;
+        let closing =
+            Money::checked_sum(currency, amounts).map_err(|error| internal_error(&error))?;
 
         Ok(Statement {
             // Deterministic, so the same statement always has the same ID.
@@ -98,11 +106,20 @@ impl GetStatement {
             sequence: None,
             created: None,
             period: None,
-            account: Account { currency: Some(currency), ..Account::proprietary(self.account.to_string()) },
+            account: Account {
+                currency: Some(currency),
+                ..Account::proprietary(self.account.to_string())
+            },
             owner: Some(party(account.try_get("name")?)),
             servicer: None,
-            opening: Balance { amount: opening, day: self.day },
-            closing: Balance { amount: closing, day: self.day },
+            opening: Balance {
+                amount: opening,
+                day: self.day,
+            },
+            closing: Balance {
+                amount: closing,
+                day: self.day,
+            },
             entries,
         })
     }
@@ -128,14 +145,20 @@ impl GetStatement {
 
 /// The references, parties and remittance information of an entry's payment.
 fn details(row: &Row, kind: PostingKind) -> Result<Details, Failure> {
-    let (stated, text) = (PaymentDetails::from_row(row)?, |column| row.try_get::<_, Option<String>>(column));
+    let (stated, text) = (PaymentDetails::from_row(row)?, |column| {
+        row.try_get::<_, Option<String>>(column)
+    });
     // The posting's own account is the payer's if it names a payee, and the payee's if the payer is elsewhere.
     let (own, to) = ((text("holder")?, text("account")?), text("to_account")?);
     let (debtor, creditor) = match stated.debtor_account.or(text("debtor_account")?) {
         Some(from) => ((stated.debtor.or(text("debtor")?), Some(from)), own),
-        None if to.is_some() => {
-            (own, (text("creditor")?.or(stated.creditor), text("creditor_account")?.or(to)))
-        }
+        None if to.is_some() => (
+            own,
+            (
+                text("creditor")?.or(stated.creditor),
+                text("creditor_account")?.or(to),
+            ),
+        ),
         None => Default::default(),
     };
     let return_reason = match kind {
@@ -150,8 +173,13 @@ fn details(row: &Row, kind: PostingKind) -> Result<Details, Failure> {
         creditor: creditor.0.as_deref().map(party),
         creditor_account: creditor.1.map(Account::proprietary),
         remittance: stated.remittance,
-        return_reason: return_reason
-            .map(|code| if code.len() <= 4 { CodeChoice::Code(code) } else { CodeChoice::Proprietary(code) }),
+        return_reason: return_reason.map(|code| {
+            if code.len() <= 4 {
+                CodeChoice::Code(code)
+            } else {
+                CodeChoice::Proprietary(code)
+            }
+        }),
         ..Details::default()
     })
 }
@@ -203,8 +231,10 @@ pub(super) async fn get_statement(
 ) -> Result<Xml, Rejection> {
     let account = input::routed_account(&access, &account)?;
     let day = input::day(&day)?;
-    let statement =
-        Statement { servicer: state.identity.agent(), ..access.read(&GetStatement { account, day }).await? };
+    let statement = Statement {
+        servicer: state.identity.agent(),
+        ..access.read(&GetStatement { account, day }).await?
+    };
     let write = move || {
         let stamp = message_header();
         camt053::write(&Statements {
@@ -214,5 +244,7 @@ pub(super) async fn get_statement(
         })
     };
     let written = state.xml.run(write).await?;
-    Ok(Xml(written.map_err(|faults| Failure::internal(format!("cannot write the statement: {faults}")))?))
+    Ok(Xml(written.map_err(|faults| {
+        Failure::internal(format!("cannot write the statement: {faults}"))
+    })?))
 }

@@ -6,7 +6,9 @@ use dujiang_bank_domain::BankCode;
 use dujiang_bank_domain::rules::product::Product;
 use dujiang_bank_domain::rules::product::line::ProductLine;
 use dujiang_routing::slot_of;
-use dujiang_sdk::{Code, Failure, Rejection, Reply, StoredResponse, Transaction, TransactionBody, Write};
+use dujiang_sdk::{
+    Code, Failure, Rejection, Reply, StoredResponse, Transaction, TransactionBody, Write,
+};
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -28,7 +30,8 @@ const NAME_LEN_MAX: usize = 65;
 
 /// Validates a catalog name from the path and checks that this unit owns it.
 pub(crate) fn routed_name(access: &Access, name: &str) -> Result<(), Failure> {
-    let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_.".contains(&byte);
+    let plain =
+        |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_.".contains(&byte);
     let is_valid = (1..=NAME_LEN_MAX).contains(&name.len()) && name.bytes().all(plain);
     if !is_valid || !name.starts_with(|first: char| first.is_ascii_lowercase()) {
         let detail = format!(
@@ -57,7 +60,10 @@ pub(super) async fn add_version(
     write: Write<Product>,
 ) -> Result<Reply, Rejection> {
     routed_name(&access, &code)?;
-    let task = Task::ProductVersion { code, product: Box::new(write.body) };
+    let task = Task::ProductVersion {
+        code,
+        product: Box::new(write.body),
+    };
     Ok(access.execute(&write.key, task).await?)
 }
 
@@ -76,7 +82,15 @@ pub(super) async fn launch(
     write: Write<LaunchRequest>,
 ) -> Result<Reply, Rejection> {
     routed_name(&access, &code)?;
-    Ok(access.execute(&write.key, Task::ProductLaunch { code, launch: write.body }).await?)
+    Ok(access
+        .execute(
+            &write.key,
+            Task::ProductLaunch {
+                code,
+                launch: write.body,
+            },
+        )
+        .await?)
 }
 
 /// Summary of a broadcast. The history of a rate or table counts as one item.
@@ -111,7 +125,10 @@ impl TransactionBody for Publish<'_> {
         for item in &items {
             self.peers.broadcast(tx, CATALOG_MESSAGE, item).await?;
         }
-        let published = Publication { items: items.len(), units: self.peers.count() };
+        let published = Publication {
+            items: items.len(),
+            units: self.peers.count(),
+        };
         StoredResponse::json(StatusCode::ACCEPTED, &published)
     }
 }
@@ -128,7 +145,10 @@ pub(super) async fn publish_product(
     write: Write<EmptyBody>,
 ) -> Result<Reply, Rejection> {
     routed_name(&access, &code)?;
-    let work = Publish { key: CatalogKey::Product(&code), peers: PeerUnits::of(access.whole_unit()?) };
+    let work = Publish {
+        key: CatalogKey::Product(&code),
+        peers: PeerUnits::of(access.whole_unit()?),
+    };
     Ok(access.whole_unit()?.once(&write.key, &work).await?)
 }
 
@@ -144,7 +164,10 @@ pub(super) async fn publish_rate(
     write: Write<EmptyBody>,
 ) -> Result<Reply, Rejection> {
     routed_name(&access, &name)?;
-    let work = Publish { key: CatalogKey::Rate(&name), peers: PeerUnits::of(access.whole_unit()?) };
+    let work = Publish {
+        key: CatalogKey::Rate(&name),
+        peers: PeerUnits::of(access.whole_unit()?),
+    };
     Ok(access.whole_unit()?.once(&write.key, &work).await?)
 }
 
@@ -154,7 +177,11 @@ impl TransactionBody for GetProduct<'_> {
     type Output = ProductLine;
     async fn run(&self, tx: &Transaction) -> Result<ProductLine, Failure> {
         let line = product_line(tx, self.0).await?;
-        if line.version(1).is_err() { Err(product_not_found(self.0)) } else { Ok(line) }
+        if line.version(1).is_err() {
+            Err(product_not_found(self.0))
+        } else {
+            Ok(line)
+        }
     }
 }
 
@@ -188,7 +215,15 @@ pub(super) async fn announce(
     write: Write<RateRequest>,
 ) -> Result<Reply, Rejection> {
     routed_name(&access, &name)?;
-    Ok(access.execute(&write.key, Task::Rate { name, rate: write.body }).await?)
+    Ok(access
+        .execute(
+            &write.key,
+            Task::Rate {
+                name,
+                rate: write.body,
+            },
+        )
+        .await?)
 }
 
 struct ReadRates<'a>(&'a str);
@@ -198,9 +233,16 @@ impl TransactionBody for ReadRates<'_> {
     async fn run(&self, tx: &Transaction) -> Result<Vec<RateRequest>, Failure> {
         let rates = posted_rates(tx).await?;
         let named = rates.named(self.0);
-        let named = named
-            .ok_or_else(|| Failure::rejected(BankCode::RateUnknown, "no rate of that name was announced"))?;
-        Ok(named.iter().map(|since| RateRequest { from: since.from, rate: since.value }).collect())
+        let named = named.ok_or_else(|| {
+            Failure::rejected(BankCode::RateUnknown, "no rate of that name was announced")
+        })?;
+        Ok(named
+            .iter()
+            .map(|since| RateRequest {
+                from: since.from,
+                rate: since.value,
+            })
+            .collect())
     }
 }
 
@@ -234,7 +276,15 @@ pub(super) async fn announce_table(
 ) -> Result<Reply, Rejection> {
     routed_name(&access, &name)?;
     tables::check(&name, &write.body.table)?;
-    Ok(access.execute(&write.key, Task::Table { name, table: write.body }).await?)
+    Ok(access
+        .execute(
+            &write.key,
+            Task::Table {
+                name,
+                table: write.body,
+            },
+        )
+        .await?)
 }
 
 struct ReadTable<'a>(&'a str);
@@ -243,7 +293,10 @@ impl TransactionBody for ReadTable<'_> {
     type Output = Vec<TableRequest>;
     async fn run(&self, tx: &Transaction) -> Result<Vec<TableRequest>, Failure> {
         let history = tables::history(tx, self.0).await?;
-        Ok(history.into_iter().map(|(from, table)| TableRequest { from, table }).collect())
+        Ok(history
+            .into_iter()
+            .map(|(from, table)| TableRequest { from, table })
+            .collect())
     }
 }
 
@@ -273,6 +326,9 @@ pub(super) async fn publish_table(
     write: Write<EmptyBody>,
 ) -> Result<Reply, Rejection> {
     routed_name(&access, &name)?;
-    let work = Publish { key: CatalogKey::Table(&name), peers: PeerUnits::of(access.whole_unit()?) };
+    let work = Publish {
+        key: CatalogKey::Table(&name),
+        peers: PeerUnits::of(access.whole_unit()?),
+    };
     Ok(access.whole_unit()?.once(&write.key, &work).await?)
 }

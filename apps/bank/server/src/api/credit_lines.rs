@@ -40,7 +40,11 @@ pub(super) async fn open_credit_line(
     let limit = write.body.limit.check()?;
     input::product(&write.body.product)?;
     let origin = input::routed_account(&access, &account)?;
-    let task = Task::CreditLine(OpenCreditLine { origin, product: write.body.product, limit });
+    let task = Task::CreditLine(OpenCreditLine {
+        origin,
+        product: write.body.product,
+        limit,
+    });
     Ok(access.execute(&write.key, task).await?)
 }
 
@@ -69,5 +73,7 @@ pub(super) async fn draw_credit(
 ) -> Result<Reply, Rejection> {
     let amount = write.body.amount.check()?;
     let account = input::routed_account(&access, &account)?;
-    Ok(access.execute(&write.key, Task::Draw { account, amount }).await?)
+    Ok(access
+        .execute(&write.key, Task::Draw { account, amount })
+        .await?)
 }

@@ -62,8 +62,22 @@ pub(super) async fn put_customer(
 ) -> Result<Reply, Rejection> {
     let name = input::name(&write.body.name)?;
     input::routed_customer(&access, &customer)?;
-    let member = write.body.member.as_deref().or(access.member_filter()).map(str::to_owned);
-    Ok(access.execute(&write.key, Task::Customer { customer, name: name.to_owned(), member }).await?)
+    let member = write
+        .body
+        .member
+        .as_deref()
+        .or(access.member_filter())
+        .map(str::to_owned);
+    Ok(access
+        .execute(
+            &write.key,
+            Task::Customer {
+                customer,
+                name: name.to_owned(),
+                member,
+            },
+        )
+        .await?)
 }
 
 struct GetCustomer<'a> {
@@ -80,9 +94,15 @@ impl TransactionBody for GetCustomer<'_> {
         };
         let accounts = tx.query(ACCOUNTS, &[&self.customer, &self.member]).await?;
         Ok(CustomerWithAccounts {
-            customer: Customer { customer: self.customer.to_owned(), name: row.try_get(0)? },
+            customer: Customer {
+                customer: self.customer.to_owned(),
+                name: row.try_get(0)?,
+            },
             party: PartyView::read(tx, self.customer).await?,
-            accounts: accounts.iter().map(Account::from_row).collect::<Result<_, _>>()?,
+            accounts: accounts
+                .iter()
+                .map(Account::from_row)
+                .collect::<Result<_, _>>()?,
         })
     }
 }
@@ -98,5 +118,12 @@ pub(super) async fn get_customer(
     Path(customer): Path<String>,
 ) -> Result<Json<CustomerWithAccounts>, Rejection> {
     input::routed_customer(&access, &customer)?;
-    Ok(Json(access.read(&GetCustomer { customer: &customer, member: access.member_filter() }).await?))
+    Ok(Json(
+        access
+            .read(&GetCustomer {
+                customer: &customer,
+                member: access.member_filter(),
+            })
+            .await?,
+    ))
 }

@@ -51,7 +51,17 @@ pub(super) async fn exchange(
         let detail = "both accounts must be in the same unit; exchange first, then transfer";
         return Err(Rejection::new(BankCode::AccountInOtherUnit, detail));
     }
-    Ok(access.execute(&write.key, Task::Exchange { from, to, amount, text: text.to_owned() }).await?)
+    Ok(access
+        .execute(
+            &write.key,
+            Task::Exchange {
+                from,
+                to,
+                amount,
+                text: text.to_owned(),
+            },
+        )
+        .await?)
 }
 
 /// Announces the bank's buying and selling rates for a currency.
@@ -71,7 +81,15 @@ pub(super) async fn announce(
 ) -> Result<Reply, Rejection> {
     routed_name(&access, &name)?;
     rates::currency(&name)?;
-    Ok(access.execute(&write.key, Task::ExchangeRate { name, rate: write.body }).await?)
+    Ok(access
+        .execute(
+            &write.key,
+            Task::ExchangeRate {
+                name,
+                rate: write.body,
+            },
+        )
+        .await?)
 }
 
 struct ListRates(Currency);
@@ -94,5 +112,7 @@ pub(super) async fn get_rates(
     Path(name): Path<String>,
 ) -> Result<Json<Vec<ExchangeRate>>, Rejection> {
     routed_name(&access, &name)?;
-    Ok(Json(access.read(&ListRates(rates::currency(&name)?)).await?))
+    Ok(Json(
+        access.read(&ListRates(rates::currency(&name)?)).await?,
+    ))
 }

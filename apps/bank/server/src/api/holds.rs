@@ -72,11 +72,17 @@ impl TransactionBody for ListHolds {
     type Output = Holds;
     async fn run(&self, tx: &Transaction) -> Result<Holds, Failure> {
         let number = self.0.to_string();
-        let row = tx.query_opt(ACCOUNT, &[&number]).await?.ok_or_else(|| account_not_found(self.0))?;
+        let row = tx
+            .query_opt(ACCOUNT, &[&number])
+            .await?
+            .ok_or_else(|| account_not_found(self.0))?;
         let currency = currency_of(&row)?;
         let column = |name: &str| -> Result<i64, Failure> { Ok(row.try_get(name)?) };
-        let (balance, held, limit) =
-            (column("balance_minor")?, column("held_minor")?, column("limit_minor")?);
+        let (balance, held, limit) = (
+            column("balance_minor")?,
+            column("held_minor")?,
+            column("limit_minor")?,
+        );
         let available = balance.saturating_sub(held).saturating_sub(limit).max(0);
         let holds = tx.query(LIST, &[&number]).await?;
         Ok(Holds {
@@ -101,7 +107,9 @@ impl TransactionBody for GetHold {
 }
 
 fn hold_id(text: &str) -> Result<Uuid, Problem> {
-    let parsed = Uuid::try_parse(text).ok().filter(|id| id.to_string() == text);
+    let parsed = Uuid::try_parse(text)
+        .ok()
+        .filter(|id| id.to_string() == text);
     parsed.ok_or_else(|| Problem::new(BankCode::HoldNotFound, "a hold ID must be a lowercase UUID"))
 }
 
@@ -119,12 +127,24 @@ pub(super) async fn place_hold(
     let amount = write.body.amount.check()?;
     let text = input::text(&write.body.text)?;
     let seconds = write.body.seconds.unwrap_or(SECONDS_DEFAULT);
-    let seconds = i32::try_from(seconds).ok().filter(|_| (1..=SECONDS_MAX).contains(&seconds));
+    let seconds = i32::try_from(seconds)
+        .ok()
+        .filter(|_| (1..=SECONDS_MAX).contains(&seconds));
     let detail = format!("seconds must be between 1 and {SECONDS_MAX}");
     let seconds = seconds.ok_or_else(|| Rejection::new(Code::RequestInvalid, detail))?;
     let account = input::routed_account(&access, &account)?;
-    let action = HoldAction::Place { amount, seconds, text: text.to_owned() };
-    Ok(access.submit_hold(HoldCommand { key: write.key, account, action }).await?)
+    let action = HoldAction::Place {
+        amount,
+        seconds,
+        text: text.to_owned(),
+    };
+    Ok(access
+        .submit_hold(HoldCommand {
+            key: write.key,
+            account,
+            action,
+        })
+        .await?)
 }
 
 /// Returns an account's open holds and available balance.
@@ -181,10 +201,24 @@ pub(super) async fn capture(
     let account = input::routed_account(&access, &account)?;
     let to = access.resolver().resolve(&write.body.to).await?;
     if account == to {
-        return Err(Rejection::new(Code::RequestInvalid, "payer and payee must be different accounts"));
+        return Err(Rejection::new(
+            Code::RequestInvalid,
+            "payer and payee must be different accounts",
+        ));
     }
-    let action = HoldAction::Capture { hold: hold_id(&hold)?, to, amount, text: text.to_owned() };
-    Ok(access.submit_hold(HoldCommand { key: write.key, account, action }).await?)
+    let action = HoldAction::Capture {
+        hold: hold_id(&hold)?,
+        to,
+        amount,
+        text: text.to_owned(),
+    };
+    Ok(access
+        .submit_hold(HoldCommand {
+            key: write.key,
+            account,
+            action,
+        })
+        .await?)
 }
 
 /// Releases a hold.
@@ -203,6 +237,14 @@ pub(super) async fn release(
     write: Write<EmptyBody>,
 ) -> Result<Reply, Rejection> {
     let account = input::routed_account(&access, &account)?;
-    let action = HoldAction::Release { hold: hold_id(&hold)? };
-    Ok(access.submit_hold(HoldCommand { key: write.key, account, action }).await?)
+    let action = HoldAction::Release {
+        hold: hold_id(&hold)?,
+    };
+    Ok(access
+        .submit_hold(HoldCommand {
+            key: write.key,
+            account,
+            action,
+        })
+        .await?)
 }

@@ -30,11 +30,15 @@ type BatchBody = KeyedWrite<RecordBatch, BATCH_BYTES_MAX>;
 type Response = Result<Json<Box<RawValue>>, Rejection>;
 
 pub(crate) fn router() -> Router<Arc<ApiState>> {
-    let bodiless =
-        |action: fn() -> Action| move |access: Access, path: ImportPath| execute(access, path, action());
+    let bodiless = |action: fn() -> Action| {
+        move |access: Access, path: ImportPath| execute(access, path, action())
+    };
     Router::new()
         .route("/v1/imports/{key}", get(describe))
-        .route("/v1/imports/{key}/{import}", get(bodiless(|| Action::Status)).put(change))
+        .route(
+            "/v1/imports/{key}/{import}",
+            get(bodiless(|| Action::Status)).put(change),
+        )
         .route(
             "/v1/imports/{key}/{import}/records",
             post(|access: Access, path: ImportPath, write: BatchBody| {
@@ -47,11 +51,23 @@ pub(crate) fn router() -> Router<Arc<ApiState>> {
                 execute(access, path, Action::Lookup(write.body))
             }),
         )
-        .route("/v1/imports/{key}/{import}/counts", get(bodiless(|| Action::Counts)))
-        .route("/v1/imports/{key}/{import}/totals", post(bodiless(|| Action::Totals)))
-        .route("/v1/imports/{key}/{import}/reconciliation", put(record_verdict))
+        .route(
+            "/v1/imports/{key}/{import}/counts",
+            get(bodiless(|| Action::Counts)),
+        )
+        .route(
+            "/v1/imports/{key}/{import}/totals",
+            post(bodiless(|| Action::Totals)),
+        )
+        .route(
+            "/v1/imports/{key}/{import}/reconciliation",
+            put(record_verdict),
+        )
         .route("/v1/imports/{key}/{import}/export", get(export))
-        .route("/v1/imports/{key}/{import}/unload", post(bodiless(|| Action::Unload)))
+        .route(
+            "/v1/imports/{key}/{import}/unload",
+            post(bodiless(|| Action::Unload)),
+        )
         .route("/v1/accounts/{account}/legacy-credits", post(credit))
 }
 
@@ -63,7 +79,11 @@ async fn change(access: Access, path: ImportPath, write: KeyedWrite<ImportChange
     execute(access, path, Action::Change(write.body.state)).await
 }
 
-async fn record_verdict(access: Access, path: ImportPath, write: KeyedWrite<ImportVerdict>) -> Response {
+async fn record_verdict(
+    access: Access,
+    path: ImportPath,
+    write: KeyedWrite<ImportVerdict>,
+) -> Response {
     input::text(write.body.delta.as_deref().unwrap_or_default())?;
     execute(access, path, Action::Verdict(write.body)).await
 }
@@ -75,7 +95,12 @@ struct Cursor {
 }
 
 async fn export(access: Access, path: ImportPath, Query(cursor): Query<Cursor>) -> Response {
-    execute(access, path, Action::Export(input::text(&cursor.after)?.to_owned())).await
+    execute(
+        access,
+        path,
+        Action::Export(input::text(&cursor.after)?.to_owned()),
+    )
+    .await
 }
 
 /// Every action is idempotent by itself, so no key is recorded.
@@ -94,7 +119,9 @@ enum Action {
 async fn execute(access: Access, Path((_, import)): ImportPath, action: Action) -> Response {
     let unit = access.whole_unit()?;
     if !(1..=100).contains(&import.len())
-        || !import.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+        || !import
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
     {
         return Err(Rejection::new(
             Code::RequestInvalid,
@@ -110,8 +137,15 @@ async fn execute(access: Access, Path((_, import)): ImportPath, action: Action) 
         Action::Load(batch) => !batch.dry_run,
         Action::Status | Action::Lookup(_) | Action::Counts | Action::Export(_) => false,
     };
-    let work = ImportWork { import: &import, action: &action };
-    Ok(Json(if is_write { Box::pin(unit.write(&work)).await } else { Box::pin(unit.read(&work)).await }?))
+    let work = ImportWork {
+        import: &import,
+        action: &action,
+    };
+    Ok(Json(if is_write {
+        Box::pin(unit.write(&work)).await
+    } else {
+        Box::pin(unit.read(&work)).await
+    }?))
 }
 
 fn check_batch(unit: &UnitContext, batch: &RecordBatch) -> Result<(), Failure> {
@@ -121,15 +155,21 @@ fn check_batch(unit: &UnitContext, batch: &RecordBatch) -> Result<(), Failure> {
         .ok_or_else(|| record_types::unknown(&batch.kind))?;
     let mut keys = std::collections::HashSet::with_capacity(batch.records.len());
     for record in &batch.records {
-        if !keys.insert(kind.key.iter().map(|name| record.get(name)).collect::<Vec<_>>())
-            || keys.len() > BATCH_RECORDS_MAX
+        if !keys.insert(
+            kind.key
+                .iter()
+                .map(|name| record.get(name))
+                .collect::<Vec<_>>(),
+        ) || keys.len() > BATCH_RECORDS_MAX
         {
             return Err(Failure::rejected(
                 Code::RequestInvalid,
                 format!("a batch has at most {BATCH_RECORDS_MAX} records, with distinct keys"),
             ));
         }
-        unit.require(slot_of(record.get(&kind.route_by).map_or(&[][..], String::as_bytes)))?;
+        unit.require(slot_of(
+            record.get(&kind.route_by).map_or(&[][..], String::as_bytes),
+        ))?;
     }
     Ok(())
 }
@@ -154,12 +194,21 @@ impl TransactionBody for ImportWork<'_> {
                 if !batch.dry_run {
                     lifecycle::admit(tx, import, batch).await?;
                 }
-                let records =
-                    Records { import, kind: &batch.kind, dry_run: batch.dry_run, all: &batch.records };
+                let records = Records {
+                    import,
+                    kind: &batch.kind,
+                    dry_run: batch.dry_run,
+                    all: &batch.records,
+                };
                 encode(&record_types::load(tx, &records).await?)
             }
             Action::Lookup(batch) => {
-                let records = Records { import, kind: &batch.kind, dry_run: true, all: &batch.records };
+                let records = Records {
+                    import,
+                    kind: &batch.kind,
+                    dry_run: true,
+                    all: &batch.records,
+                };
                 encode(&record_types::lookup(tx, &records).await?)
             }
             Action::Counts => encode(&lifecycle::counts(tx, import).await?),
@@ -167,7 +216,9 @@ impl TransactionBody for ImportWork<'_> {
                 lifecycle::lock(tx, import).await?;
                 encode(&general_ledger::totals(tx, import).await?)
             }
-            Action::Verdict(verdict) => encode(&lifecycle::record_verdict(tx, import, verdict).await?),
+            Action::Verdict(verdict) => {
+                encode(&lifecycle::record_verdict(tx, import, verdict).await?)
+            }
             Action::Export(after) => encode(&fallback::export(tx, import, after).await?),
             Action::Unload => {
                 let state = lifecycle::enter(
@@ -196,7 +247,15 @@ async fn credit(
     Path(account): Path<String>,
     write: Write<CreditRequest>,
 ) -> Result<Reply, Rejection> {
-    let (to, amount) = (input::routed_account(&access, &account)?, write.body.amount.check()?);
-    let work = LegacyCredit { to, amount, text: input::text(&write.body.text)?, key: write.key.as_str() };
+    let (to, amount) = (
+        input::routed_account(&access, &account)?,
+        write.body.amount.check()?,
+    );
+    let work = LegacyCredit {
+        to,
+        amount,
+        text: input::text(&write.body.text)?,
+        key: write.key.as_str(),
+    };
     Ok(access.once(&write.key, &work).await?)
 }

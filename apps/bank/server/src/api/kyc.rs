@@ -55,7 +55,10 @@ pub(super) async fn add_document(
     write: Write<DocumentRequest>,
 ) -> Result<Reply, Rejection> {
     input::routed_customer(&access, &customer)?;
-    let task = Task::Document { customer, request: Box::new(write.body) };
+    let task = Task::Document {
+        customer,
+        request: Box::new(write.body),
+    };
     Ok(access.execute(&write.key, task).await?)
 }
 
@@ -74,7 +77,10 @@ pub(super) async fn add_relation(
     write: Write<RelationRequest>,
 ) -> Result<Reply, Rejection> {
     input::routed_customer(&access, &customer)?;
-    let task = Task::Relation { customer, relation: Box::new(write.body) };
+    let task = Task::Relation {
+        customer,
+        relation: Box::new(write.body),
+    };
     Ok(access.execute(&write.key, task).await?)
 }
 
@@ -96,10 +102,21 @@ pub(super) async fn end_relation(
     write: Write<RelationEndRequest>,
 ) -> Result<Reply, Rejection> {
     input::routed_customer(&access, &customer)?;
-    let number = relation.parse::<i32>().ok().filter(|number| *number > 0 && number.to_string() == relation);
-    let relation = number
-        .ok_or_else(|| Rejection::new(Code::NotFound, "a relation number must be a positive integer"))?;
-    let task = Task::RelationEnd { customer, relation, until: write.body.until };
+    let number = relation
+        .parse::<i32>()
+        .ok()
+        .filter(|number| *number > 0 && number.to_string() == relation);
+    let relation = number.ok_or_else(|| {
+        Rejection::new(
+            Code::NotFound,
+            "a relation number must be a positive integer",
+        )
+    })?;
+    let task = Task::RelationEnd {
+        customer,
+        relation,
+        until: write.body.until,
+    };
     Ok(access.execute(&write.key, task).await?)
 }
 
@@ -118,7 +135,10 @@ pub(super) async fn change_customer_state(
     write: Write<CustomerStepRequest>,
 ) -> Result<Reply, Rejection> {
     input::routed_customer(&access, &customer)?;
-    let task = Task::CustomerStep { customer, step: write.body.step };
+    let task = Task::CustomerStep {
+        customer,
+        step: write.body.step,
+    };
     Ok(access.execute(&write.key, task).await?)
 }
 
@@ -166,5 +186,7 @@ pub(super) async fn list_kyc_expired_customers(
     Path(account): Path<String>,
 ) -> Result<Json<Vec<KycExpiredCustomer>>, Rejection> {
     input::routed_account(&access, &account)?;
-    Ok(Json(access.read(&ListKycExpired(access.member_filter())).await?))
+    Ok(Json(
+        access.read(&ListKycExpired(access.member_filter())).await?,
+    ))
 }

@@ -64,8 +64,19 @@ pub(super) async fn disburse_loan(
     let amount = write.body.amount.check()?;
     input::product(&write.body.product)?;
     let deposit = input::routed_account(&access, &account)?;
-    let LoanRequest { product, method, months, .. } = write.body;
-    let task = Task::Loan(DisburseLoan { deposit, product, amount, method, months });
+    let LoanRequest {
+        product,
+        method,
+        months,
+        ..
+    } = write.body;
+    let task = Task::Loan(DisburseLoan {
+        deposit,
+        product,
+        amount,
+        method,
+        months,
+    });
     Ok(access.execute(&write.key, task).await?)
 }
 
@@ -111,8 +122,14 @@ pub(super) struct FloatingView {
 
 impl FloatingView {
     fn of(floating: FloatingRate, last_processed: Date) -> Result<Self, Failure> {
-        let next = floating.next(last_processed).map_err(|error| internal_error(&error))?;
-        Ok(Self { rate: floating.rate, repricing: floating.repricing, next })
+        let next = floating
+            .next(last_processed)
+            .map_err(|error| internal_error(&error))?;
+        Ok(Self {
+            rate: floating.rate,
+            repricing: floating.repricing,
+            next,
+        })
     }
 }
 
@@ -138,18 +155,26 @@ impl TransactionBody for GetLoan {
     type Output = Loan;
     async fn run(&self, tx: &Transaction) -> Result<Loan, Failure> {
         let account = self.0.to_string();
-        let row = tx.query_opt(LOAN, &[&account]).await?.ok_or_else(|| account_not_found(self.0))?;
+        let row = tx
+            .query_opt(LOAN, &[&account])
+            .await?
+            .ok_or_else(|| account_not_found(self.0))?;
         let currency = currency_of(&row)?;
-        let agreement: LoanAgreement =
-            serde_json::from_value(row.try_get("agreement")?).map_err(|error| internal_error(&error))?;
+        let agreement: LoanAgreement = serde_json::from_value(row.try_get("agreement")?)
+            .map_err(|error| internal_error(&error))?;
         let (drawn_on, until): (Date, Date) = (row.try_get("drawn_on")?, row.try_get("until")?);
         // The rate of the last processed day can no longer change.
-        let last_processed = until.yesterday().map_err(|error| internal_error(&error))?.max(drawn_on);
+        let last_processed = until
+            .yesterday()
+            .map_err(|error| internal_error(&error))?
+            .max(drawn_on);
         let rate = agreement
             .rate(last_processed, &posted_rates(tx).await?)
             .map_err(|error| internal_error(&error))?;
-        let floating =
-            agreement.floating.map(|floating| FloatingView::of(floating, last_processed)).transpose()?;
+        let floating = agreement
+            .floating
+            .map(|floating| FloatingView::of(floating, last_processed))
+            .transpose()?;
         let mut schedule = Vec::new();
         for due in tx.query(SCHEDULE, &[&account]).await? {
             schedule.push(InstalmentView {
@@ -180,7 +205,10 @@ impl TransactionBody for GetLoan {
     params(("account" = String, Path, description = "Account number of the loan")),
     responses((status = 200, description = "The loan", body = Loan)),
 )]
-pub(super) async fn get_loan(access: Access, Path(account): Path<String>) -> Result<Json<Loan>, Rejection> {
+pub(super) async fn get_loan(
+    access: Access,
+    Path(account): Path<String>,
+) -> Result<Json<Loan>, Rejection> {
     let account = input::routed_account(&access, &account)?;
     Ok(Json(access.read(&GetLoan(account)).await?))
 }
@@ -211,7 +239,9 @@ pub(super) async fn repay_loan(
 ) -> Result<Reply, Rejection> {
     let amount = write.body.amount.check()?;
     let loan = input::routed_account(&access, &account)?;
-    Ok(access.execute(&write.key, Task::Repayment { loan, amount }).await?)
+    Ok(access
+        .execute(&write.key, Task::Repayment { loan, amount })
+        .await?)
 }
 
 /// Request to prepay principal.
@@ -237,9 +267,16 @@ pub(super) async fn repay_early(
     Path(account): Path<String>,
     write: Write<PrepaymentRequest>,
 ) -> Result<Reply, Rejection> {
-    let principal = write.body.principal.as_ref().map(Amount::check).transpose()?;
+    let principal = write
+        .body
+        .principal
+        .as_ref()
+        .map(Amount::check)
+        .transpose()?;
     let loan = input::routed_account(&access, &account)?;
-    Ok(access.execute(&write.key, Task::EarlyRepayment { loan, principal }).await?)
+    Ok(access
+        .execute(&write.key, Task::EarlyRepayment { loan, principal })
+        .await?)
 }
 
 /// Writes off a loan classified as loss. The borrower's legal obligation is unaffected.

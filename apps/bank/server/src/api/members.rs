@@ -4,7 +4,9 @@ use axum::Json;
 use axum::extract::Path;
 use dujiang_bank_domain::parties::MemberId;
 use dujiang_routing::slot_of;
-use dujiang_sdk::{Code, Failure, Rejection, Reply, StoredResponse, Transaction, TransactionBody, Write};
+use dujiang_sdk::{
+    Code, Failure, Rejection, Reply, StoredResponse, Transaction, TransactionBody, Write,
+};
 use http::StatusCode;
 
 use super::access::Access;
@@ -36,7 +38,15 @@ pub(super) async fn put_member(
 ) -> Result<Reply, Rejection> {
     routed_member(&access, &member)?;
     input::line("name", &write.body.name, NAME_LEN_MAX)?;
-    Ok(access.execute(&write.key, Task::Member { member, request: write.body }).await?)
+    Ok(access
+        .execute(
+            &write.key,
+            Task::Member {
+                member,
+                request: write.body,
+            },
+        )
+        .await?)
 }
 
 struct PublishMember<'a> {
@@ -48,12 +58,19 @@ impl TransactionBody for PublishMember<'_> {
     type Output = StoredResponse;
     async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
         let (request, revision) = existing(tx, self.member).await?;
-        let mut all = vec![StaffMessage::Member { revision, member: self.member.to_owned(), request }];
+        let mut all = vec![StaffMessage::Member {
+            revision,
+            member: self.member.to_owned(),
+            request,
+        }];
         all.extend(staff::replication_messages(tx, self.member).await?);
         for message in &all {
             self.peers.broadcast(tx, STAFF_MESSAGE, message).await?;
         }
-        let published = Publication { items: all.len(), units: self.peers.count() };
+        let published = Publication {
+            items: all.len(),
+            units: self.peers.count(),
+        };
         StoredResponse::json(StatusCode::ACCEPTED, &published)
     }
 }
@@ -70,7 +87,10 @@ pub(super) async fn publish_member(
     write: Write<EmptyBody>,
 ) -> Result<Reply, Rejection> {
     routed_member(&access, &member)?;
-    let work = PublishMember { member: &member, peers: PeerUnits::of(access.whole_unit()?) };
+    let work = PublishMember {
+        member: &member,
+        peers: PeerUnits::of(access.whole_unit()?),
+    };
     Ok(access.whole_unit()?.once(&write.key, &work).await?)
 }
 

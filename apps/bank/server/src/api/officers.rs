@@ -59,13 +59,25 @@ pub(super) async fn put_officer(
 ) -> Result<Reply, Rejection> {
     routed_member(&access, &member)?;
     input::customer_number(&officer)?;
-    let OfficerRequest { name, role, branch, active } = write.body;
+    let OfficerRequest {
+        name,
+        role,
+        branch,
+        active,
+    } = write.body;
     input::line("name", &name, NAME_LEN_MAX)?;
     let invalid = |error: dujiang_bank_domain::parties::institution::InstitutionIdError| {
         Rejection::new(Code::RequestInvalid, error.to_string())
     };
     BranchId::new(branch.as_str()).map_err(invalid)?;
-    let change = OfficerChange { member, officer, name, role, branch, active };
+    let change = OfficerChange {
+        member,
+        officer,
+        name,
+        role,
+        branch,
+        active,
+    };
     Ok(access.execute(&write.key, Task::Officer(change)).await?)
 }
 
@@ -107,7 +119,15 @@ pub(super) async fn put_limits(
     write: Write<LimitsRequest>,
 ) -> Result<Reply, Rejection> {
     routed_member(&access, &member)?;
-    Ok(access.execute(&write.key, Task::Limits { member, rules: write.body.rules }).await?)
+    Ok(access
+        .execute(
+            &write.key,
+            Task::Limits {
+                member,
+                rules: write.body.rules,
+            },
+        )
+        .await?)
 }
 
 struct GetLimits<'a>(&'a str);
@@ -115,7 +135,9 @@ struct GetLimits<'a>(&'a str);
 impl TransactionBody for GetLimits<'_> {
     type Output = LimitsRequest;
     async fn run(&self, tx: &Transaction) -> Result<LimitsRequest, Failure> {
-        Ok(LimitsRequest { rules: staff::limits(tx, self.0).await? })
+        Ok(LimitsRequest {
+            rules: staff::limits(tx, self.0).await?,
+        })
     }
 }
 

@@ -23,9 +23,12 @@ const PATTERNS: [(&str, &str); 7] = [
 
 /// Adds the security scheme, each operation's scope, error responses and idempotency key, and the format of common parameters.
 pub(crate) fn complete(mut document: OpenApi) -> OpenApi {
-    let description = "OAuth 2 access token with the claims `sub`, `scope`, `principal_type` and `member`.";
-    let bearer =
-        HttpBuilder::new().scheme(HttpAuthScheme::Bearer).bearer_format("JWT").description(Some(description));
+    let description =
+        "OAuth 2 access token with the claims `sub`, `scope`, `principal_type` and `member`.";
+    let bearer = HttpBuilder::new()
+        .scheme(HttpAuthScheme::Bearer)
+        .bearer_format("JWT")
+        .description(Some(description));
     document
         .components
         .get_or_insert_default()
@@ -39,10 +42,14 @@ pub(crate) fn complete(mut document: OpenApi) -> OpenApi {
                 add_idempotency_key(operation);
             }
             for parameter in operation.parameters.iter_mut().flatten() {
-                let RefOr::T(parameter) = parameter else { continue };
+                let RefOr::T(parameter) = parameter else {
+                    continue;
+                };
                 let form = PATTERNS.iter().find(|(name, _)| *name == parameter.name);
                 if let Some((_, pattern)) = form {
-                    let text = ObjectBuilder::new().schema_type(Type::String).pattern(Some(*pattern));
+                    let text = ObjectBuilder::new()
+                        .schema_type(Type::String)
+                        .pattern(Some(*pattern));
                     parameter.schema = Some(RefOr::T(Schema::Object(text.build())));
                 }
             }
@@ -52,11 +59,18 @@ pub(crate) fn complete(mut document: OpenApi) -> OpenApi {
 }
 
 fn add_error_responses(operation: &mut Operation) {
-    for (status, description) in [("4XX", "Rejected"), ("5XX", "Not executed, or the outcome is unknown")] {
+    for (status, description) in [
+        ("4XX", "Rejected"),
+        ("5XX", "Not executed, or the outcome is unknown"),
+    ] {
         let problem = Content::new(Some(Ref::from_schema_name("Problem")));
-        let response =
-            ResponseBuilder::new().description(description).content("application/problem+json", problem);
-        operation.responses.responses.insert(status.to_owned(), response.build().into());
+        let response = ResponseBuilder::new()
+            .description(description)
+            .content("application/problem+json", problem);
+        operation
+            .responses
+            .responses
+            .insert(status.to_owned(), response.build().into());
     }
 }
 
@@ -69,13 +83,24 @@ fn add_idempotency_key(operation: &mut Operation) {
         .description(Some("Unique for each new request; reuse it for retries"))
         .build();
     let parameters = operation.parameters.get_or_insert_default();
-    if !parameters.iter().any(|parameter| matches!(parameter, RefOr::T(own) if own.name == header.name)) {
+    if !parameters
+        .iter()
+        .any(|parameter| matches!(parameter, RefOr::T(own) if own.name == header.name))
+    {
         parameters.push(RefOr::T(header));
     }
 }
 
 fn operations(item: &mut PathItem) -> impl Iterator<Item = (&'static str, &mut Operation)> {
-    let all = [&mut item.get, &mut item.put, &mut item.post, &mut item.delete, &mut item.patch];
-    let methods = ["GET", "PUT", "POST", "DELETE", "PATCH"].into_iter().zip(all);
+    let all = [
+        &mut item.get,
+        &mut item.put,
+        &mut item.post,
+        &mut item.delete,
+        &mut item.patch,
+    ];
+    let methods = ["GET", "PUT", "POST", "DELETE", "PATCH"]
+        .into_iter()
+        .zip(all);
     methods.filter_map(|(method, operation)| Some((method, operation.as_mut()?)))
 }

@@ -10,7 +10,9 @@ use crate::common::input::{self, EmptyBody};
 use crate::tasks::orders::{GetOrder, ListOrders, OfficerOrder};
 
 fn order_id(text: &str) -> Result<Uuid, Problem> {
-    let parsed = Uuid::try_parse(text).ok().filter(|id| id.to_string() == text);
+    let parsed = Uuid::try_parse(text)
+        .ok()
+        .filter(|id| id.to_string() == text);
     parsed.ok_or_else(|| Problem::new(Code::NotFound, "an order ID must be a lowercase UUID"))
 }
 
@@ -25,7 +27,14 @@ pub(super) async fn list_orders(
     Path(account): Path<String>,
 ) -> Result<Json<Vec<OfficerOrder>>, Rejection> {
     input::routed_account(&access, &account)?;
-    Ok(Json(access.read(&ListOrders { unit: access.unit(), member: access.member_filter() }).await?))
+    Ok(Json(
+        access
+            .read(&ListOrders {
+                unit: access.unit(),
+                member: access.member_filter(),
+            })
+            .await?,
+    ))
 }
 
 /// Returns an officer's order in any state.
@@ -43,7 +52,15 @@ pub(super) async fn get_order(
 ) -> Result<Json<OfficerOrder>, Rejection> {
     input::routed_account(&access, &account)?;
     let order = order_id(&order)?;
-    Ok(Json(access.read(&GetOrder { unit: access.unit(), member: access.member_filter(), order }).await?))
+    Ok(Json(
+        access
+            .read(&GetOrder {
+                unit: access.unit(),
+                member: access.member_filter(),
+                order,
+            })
+            .await?,
+    ))
 }
 
 /// Approves and executes another officer's order. If execution fails, the order stays pending.
@@ -71,7 +88,9 @@ async fn review(
     approved: bool,
 ) -> Result<Reply, Rejection> {
     input::routed_account(access, &account)?;
-    Ok(access.review(&write.key, order_id(&order)?, approved).await?)
+    Ok(access
+        .review(&write.key, order_id(&order)?, approved)
+        .await?)
 }
 
 /// Rejects an order, or withdraws the caller's own.

@@ -38,5 +38,12 @@ pub(super) async fn receive_payments(
     input::routed_account(&access, &account)?;
     let (unit, message) = (access.whole_unit()?, bytes.clone());
     let parsed = state.xml.run(move || read(&message)).await?;
-    Ok(Xml(credit_all(unit, &state.identity, access.resolver(), &bytes, parsed).await?))
+    Ok(Xml(credit_all(
+        unit,
+        &state.identity,
+        access.resolver(),
+        &bytes,
+        parsed,
+    )
+    .await?))
 }

@@ -20,7 +20,9 @@ use super::bulk_transfers::submit_each;
 use super::payments::TransferRequest;
 use super::state::ApiState;
 use super::xml::Xml;
-use crate::clearing::iso20022::{deterministic_id, domestic_number, message_header, narrative, one_line};
+use crate::clearing::iso20022::{
+    deterministic_id, domestic_number, message_header, narrative, one_line,
+};
 use crate::common::input::{self, Amount};
 use crate::common::resolver::ResolvedAccounts;
 use crate::engine::instruction::{InstructionResult, PostingInstruction};
@@ -33,7 +35,10 @@ use crate::operations::payments::status::{awaiting_approval, ended, payment_stat
 /// File size limit: about 5,000 transfers, or one second of work.
 const BYTES_MAX: usize = 4 << 20;
 /// Accepts every execution date.
-const ANY_DAY: DateWindow = DateWindow { business_day: Date::MIN, days_ahead_max: i32::MAX };
+const ANY_DAY: DateWindow = DateWindow {
+    business_day: Date::MIN,
+    days_ahead_max: i32::MAX,
+};
 
 /// Executes a payment file (`pain.001.001.09` or `.03`) and returns a `pain.002.001.10`.
 ///
@@ -72,15 +77,31 @@ pub(super) async fn initiate(
     };
     if let Some(due) = next_day_after(&file, due_through) {
         let (message_id, sender) = (&file.message_id, access.stored_claims());
-        access.annotate(&ScheduleFile { account, message_id, content: &bytes, sender, due }).await?;
+        access
+            .annotate(&ScheduleFile {
+                account,
+                message_id,
+                content: &bytes,
+                sender,
+                due,
+            })
+            .await?;
     }
     let (due, future): (Vec<_>, Vec<_>) = to_instructions(&state, &access, &debtors, &file)
         .into_iter()
         .partition(|(day, _)| *day <= due_through);
-    let (written, responses) = submit_each(&access, due.into_iter().map(|(_, it)| it).collect()).await?;
-    let resent: Vec<Uuid> = responses.iter().flatten().filter_map(replayed_in_transit).collect();
-    let arrived =
-        if resent.is_empty() { HashMap::new() } else { access.read(&EndedPostings(&resent)).await? };
+    let (written, responses) =
+        submit_each(&access, due.into_iter().map(|(_, it)| it).collect()).await?;
+    let resent: Vec<Uuid> = responses
+        .iter()
+        .flatten()
+        .filter_map(replayed_in_transit)
+        .collect();
+    let arrived = if resent.is_empty() {
+        HashMap::new()
+    } else {
+        access.read(&EndedPostings(&resent)).await?
+    };
     let mut future = future.into_iter();
     let report = move || {
         let mut responses = responses.into_iter();
@@ -95,7 +116,9 @@ pub(super) async fn initiate(
             }
             let response = responses.next().unwrap_or_else(missing);
             let posting = response.as_ref().ok().and_then(replayed_in_transit);
-            if let Some((posting, reason)) = posting.and_then(|posting| arrived.get_key_value(&posting)) {
+            if let Some((posting, reason)) =
+                posting.and_then(|posting| arrived.get_key_value(&posting))
+            {
                 return ended(*posting, reason.as_deref());
             }
             match response {
@@ -111,22 +134,29 @@ pub(super) async fn initiate(
 
 /// The posting of a resent transfer whose original status was not final.
 fn replayed_in_transit(submission: &Submission) -> Option<Uuid> {
-    let Submission::Decided(InstructionResult { outcome: Ok(receipt), replayed: true }) = submission else {
+    let Submission::Decided(InstructionResult {
+        outcome: Ok(receipt),
+        replayed: true,
+    }) = submission
+    else {
         return None;
     };
     (receipt.state == PostingState::InTransit).then_some(receipt.posting)
 }
 
 fn document(response: Result<Vec<u8>, MessageErrors>) -> Result<Xml, Rejection> {
-    Ok(
-        Xml(response
-            .map_err(|faults| Failure::internal(format!("cannot write the status report: {faults}")))?),
-    )
+    Ok(Xml(response.map_err(|faults| {
+        Failure::internal(format!("cannot write the status report: {faults}"))
+    })?))
 }
 
 /// The earliest execution date after `day`.
 pub(super) fn next_day_after(file: &Initiation, day: Date) -> Option<Date> {
-    file.instructions.iter().map(|it| it.execution.day()).filter(|execution| *execution > day).min()
+    file.instructions
+        .iter()
+        .map(|it| it.execution.day())
+        .filter(|execution| *execution > day)
+        .min()
 }
 
 /// With its debtor accounts and the last execution date that is due.
@@ -153,19 +183,39 @@ async fn parse_file(
     };
     let debtors = resolve_debtors(access, &file).await?;
     let debtor = |instruction| payer(state, access, &debtors, instruction).ok();
-    let mut accounts: BTreeSet<_> = file.instructions.iter().filter_map(debtor).chain([account]).collect();
-    let others: Vec<_> = accounts.iter().copied().filter(|other| *other != account).collect();
+    let mut accounts: BTreeSet<_> = file
+        .instructions
+        .iter()
+        .filter_map(debtor)
+        .chain([account])
+        .collect();
+    let others: Vec<_> = accounts
+        .iter()
+        .copied()
+        .filter(|other| *other != account)
+        .collect();
     let denials = access.debit_denials(&others).await?;
     // A sender must not occupy a `MsgId` of someone else's account.
     accounts.retain(|account| !denials.contains_key(account));
     let (digest, earliest) = (Sha256::digest(&bytes), next_day_after(&file, Date::MIN));
-    let receipt =
-        RegisterFile { accounts: &accounts, message_id: &file.message_id, digest: &digest, earliest };
+    let receipt = RegisterFile {
+        accounts: &accounts,
+        message_id: &file.message_id,
+        digest: &digest,
+        earliest,
+    };
     match access.annotate(&receipt).await? {
-        Ok(FileDates { window, due_through }) => {
+        Ok(FileDates {
+            window,
+            due_through,
+        }) => {
             // A stored transfer is reported as accepted, so its sender needs the authority now as well.
-            let mut future = file.instructions.iter().filter(|it| it.execution.day() > due_through);
-            if let Some(denial) = future.find_map(|instruction| denials.get(&debtor(instruction)?)) {
+            let mut future = file
+                .instructions
+                .iter()
+                .filter(|it| it.execution.day() > due_through);
+            if let Some(denial) = future.find_map(|instruction| denials.get(&debtor(instruction)?))
+            {
                 return Err(Failure::Rejected(denial.clone()));
             }
             let (bytes, file) = read(bytes, window).await?;
@@ -176,9 +226,15 @@ async fn parse_file(
 }
 
 /// Resolves the debtor accounts of a file.
-pub(super) async fn resolve_debtors(access: &Access, file: &Initiation) -> Result<ResolvedAccounts, Failure> {
-    let numbers =
-        file.instructions.iter().map(|instruction| domestic_number(&instruction.debtor_account)).collect();
+pub(super) async fn resolve_debtors(
+    access: &Access,
+    file: &Initiation,
+) -> Result<ResolvedAccounts, Failure> {
+    let numbers = file
+        .instructions
+        .iter()
+        .map(|instruction| domestic_number(&instruction.debtor_account))
+        .collect();
     access.resolver().resolve_all(numbers).await
 }
 
@@ -205,7 +261,11 @@ pub(super) fn to_instructions(
 
 /// The positions of the valid transfers within their payment information block.
 fn positions(instruction: &Instruction) -> impl Iterator<Item = usize> {
-    let rejected: HashSet<usize> = instruction.rejected.iter().map(|rejected| rejected.index).collect();
+    let rejected: HashSet<usize> = instruction
+        .rejected
+        .iter()
+        .map(|rejected| rejected.index)
+        .collect();
     (0..).filter(move |position| !rejected.contains(position))
 }
 
@@ -224,7 +284,8 @@ fn payer(
     let number = domestic_number(&instruction.debtor_account);
     let payer = debtors.get(number)?;
     access.require(payer.slot()).map_err(|_| {
-        let detail = format!("{number} belongs to another unit; send its transfers in a separate file");
+        let detail =
+            format!("{number} belongs to another unit; send its transfers in a separate file");
         Problem::new(BankCode::AccountInOtherUnit, detail)
     })?;
     Ok(payer)
@@ -233,7 +294,12 @@ fn payer(
 /// The deterministic idempotency key of a transfer. Its space prevents collisions with client keys. It is
 /// scoped to the payer, not the caller, so a file sent by two signatories is paid once.
 fn key(payer: AccountNumber, message_id: &str, instruction: &str, position: usize) -> String {
-    let id = deterministic_id(&[&payer.to_string(), message_id, instruction, &position.to_string()]);
+    let id = deterministic_id(&[
+        &payer.to_string(),
+        message_id,
+        instruction,
+        &position.to_string(),
+    ]);
     format!("{} {}", pain001::NAME, id.simple())
 }
 
@@ -246,15 +312,30 @@ fn to_instruction(
     transfer: &Transfer,
 ) -> Result<PostingInstruction, Problem> {
     let currency = transfer.amount.currency.code().to_owned();
-    let amount = Amount { minor: transfer.amount.minor.into(), currency };
-    let (text, account) = (narrative(&transfer.remittance), domestic_number(&transfer.creditor_account));
-    let (name, reference) =
-        (one_line(transfer.creditor.name.as_deref().unwrap_or_default()), one_line(&transfer.end_to_end_id));
-    let is_elsewhere =
-        |agent: &&Agent| state.identity.is(agent).map_or_else(|| !is_placeholder(agent), |is_own| !is_own);
+    let amount = Amount {
+        minor: transfer.amount.minor.into(),
+        currency,
+    };
+    let (text, account) = (
+        narrative(&transfer.remittance),
+        domestic_number(&transfer.creditor_account),
+    );
+    let (name, reference) = (
+        one_line(transfer.creditor.name.as_deref().unwrap_or_default()),
+        one_line(&transfer.end_to_end_id),
+    );
+    let is_elsewhere = |agent: &&Agent| {
+        state
+            .identity
+            .is(agent)
+            .map_or_else(|| !is_placeholder(agent), |is_own| !is_own)
+    };
     let instruction = if let Some(agent) = transfer.creditor_agent.as_ref().filter(is_elsewhere) {
         let unreachable = || {
-            Problem::new(BankCode::CreditorBankInvalid, "identify another bank in CdtrAgt by its CNAPS code")
+            Problem::new(
+                BankCode::CreditorBankInvalid,
+                "identify another bank in CdtrAgt by its CNAPS code",
+            )
         };
         let to = Payee::new(
             &agent.clearing.as_ref().ok_or_else(unreachable)?.member,
@@ -269,19 +350,36 @@ fn to_instruction(
             input::text(&text)?,
         )
     } else {
-        TransferRequest { to: account.to_owned(), amount, text, value_day: None }
-            .to_instruction(access, key, payer)?
+        TransferRequest {
+            to: account.to_owned(),
+            amount,
+            text,
+            value_day: None,
+        }
+        .to_instruction(access, key, payer)?
     };
-    let (end_to_end_id, creditor, remittance) = (Some(reference), Some(name), transfer.remittance.clone());
-    let details = PaymentDetails { end_to_end_id, creditor, remittance, ..PaymentDetails::default() };
-    Ok(PostingInstruction { details: Some(Box::new(details)), ..instruction })
+    let (end_to_end_id, creditor, remittance) =
+        (Some(reference), Some(name), transfer.remittance.clone());
+    let details = PaymentDetails {
+        end_to_end_id,
+        creditor,
+        remittance,
+        ..PaymentDetails::default()
+    };
+    Ok(PostingInstruction {
+        details: Some(Box::new(details)),
+        ..instruction
+    })
 }
 
 /// True for the agent that software sends when it knows only the account.
 fn is_placeholder(agent: &Agent) -> bool {
     agent.name.is_none()
         && agent.lei.is_none()
-        && agent.other.as_ref().is_some_and(|it| it.id == "NOTPROVIDED")
+        && agent
+            .other
+            .as_ref()
+            .is_some_and(|it| it.id == "NOTPROVIDED")
 }
 
 #[cfg(test)]
@@ -295,7 +393,11 @@ mod tests {
         let payer = AccountNumber::new(Slot::new(1).unwrap(), 7).unwrap();
         let one = key(payer, "m", "i", 1);
         assert_eq!(one, key(payer, "m", "i", 1));
-        for other in [key(payer, "m", "i", 11), key(payer, "mi", "", 1), key(payer, "m", "i1", 1)] {
+        for other in [
+            key(payer, "m", "i", 11),
+            key(payer, "mi", "", 1),
+            key(payer, "m", "i1", 1),
+        ] {
             assert_ne!(one, other);
         }
         assert!(dujiang_sdk::check_key(&one).is_err());

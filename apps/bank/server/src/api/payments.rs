@@ -52,7 +52,10 @@ pub(super) struct TransferRequest {
 /// The body of a 202 response.
 #[derive(Debug, Serialize, ToSchema)]
 #[serde(untagged)]
-#[expect(dead_code, reason = "only describes the response in the OpenAPI document")]
+#[expect(
+    dead_code,
+    reason = "only describes the response in the OpenAPI document"
+)]
 pub(crate) enum Accepted {
     /// In transit to another unit or bank.
     Posting(Receipt),
@@ -75,7 +78,9 @@ pub(super) async fn deposit(
     write: Write<CashRequest>,
 ) -> Result<Reply, Rejection> {
     let to = input::routed_account(&access, &account)?;
-    let instruction = write.body.to_instruction(write.key.as_str(), InstructionKind::Deposit { to })?;
+    let instruction = write
+        .body
+        .to_instruction(write.key.as_str(), InstructionKind::Deposit { to })?;
     Ok(access.submit(instruction, write.body.value_day).await?)
 }
 
@@ -94,7 +99,9 @@ pub(super) async fn withdraw(
     write: Write<CashRequest>,
 ) -> Result<Reply, Rejection> {
     let from = input::routed_account(&access, &account)?;
-    let instruction = write.body.to_instruction(write.key.as_str(), InstructionKind::Withdrawal { from })?;
+    let instruction = write
+        .body
+        .to_instruction(write.key.as_str(), InstructionKind::Withdrawal { from })?;
     Ok(access.submit(instruction, write.body.value_day).await?)
 }
 
@@ -118,14 +125,25 @@ pub(super) async fn transfer(
         write.body.to = access.resolver().resolve(&write.body.to).await?.to_string();
     }
 
-    let instruction = write.body.to_instruction(&access, write.key.as_str(), from)?;
+    let instruction = write
+        .body
+        .to_instruction(&access, write.key.as_str(), from)?;
     Ok(access.submit(instruction, write.body.value_day).await?)
 }
 
 impl CashRequest {
     /// Validates the request.
-    fn to_instruction(&self, key: &str, kind: InstructionKind) -> Result<PostingInstruction, Problem> {
-        Ok(PostingInstruction::new(key, kind, self.amount.check()?, input::text(&self.text)?))
+    fn to_instruction(
+        &self,
+        key: &str,
+        kind: InstructionKind,
+    ) -> Result<PostingInstruction, Problem> {
+        Ok(PostingInstruction::new(
+            key,
+            kind,
+            self.amount.check()?,
+            input::text(&self.text)?,
+        ))
     }
 }
 
@@ -141,10 +159,16 @@ impl TransferRequest {
         let text = input::text(&self.text)?;
         let kind = match access.resolver().parse(&self.to)? {
             AccountReference::Own(to) if to == from => {
-                return Err(Problem::new(Code::RequestInvalid, "payer and payee must be different accounts"));
+                return Err(Problem::new(
+                    Code::RequestInvalid,
+                    "payer and payee must be different accounts",
+                ));
             }
             AccountReference::Own(to) => InstructionKind::transfer(access.unit(), from, to),
-            AccountReference::Legacy(to) => InstructionKind::LegacyTransfer { from, to: to.to_owned() },
+            AccountReference::Legacy(to) => InstructionKind::LegacyTransfer {
+                from,
+                to: to.to_owned(),
+            },
         };
         Ok(PostingInstruction::new(key, kind, amount, text))
     }
@@ -189,7 +213,12 @@ pub(super) async fn pay(
     let body = &write.body;
     let amount = body.amount.check()?;
     let text = input::text(&body.text)?;
-    let to = Payee::new(&body.bank, &body.account, &body.name, body.end_to_end_id.as_deref())?;
+    let to = Payee::new(
+        &body.bank,
+        &body.account,
+        &body.name,
+        body.end_to_end_id.as_deref(),
+    )?;
     let kind = state.interbank_payment(from, to)?;
     let instruction = PostingInstruction::new(write.key.as_str(), kind, amount, text);
     Ok(access.submit(instruction, None).await?)

@@ -36,7 +36,10 @@ const ENTRIES: &str = "
 
 /// A posting.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-#[expect(clippy::struct_field_names, reason = "the field names are part of the API")]
+#[expect(
+    clippy::struct_field_names,
+    reason = "the field names are part of the API"
+)]
 pub(super) struct Posting {
     /// Id, kind and state.
     #[serde(flatten)]
@@ -88,7 +91,10 @@ impl Posting {
     fn from_row(row: &Row, entries: &[Row], recall: Option<Recall>) -> Result<Self, Failure> {
         let entries = entries.iter().map(|row| {
             let amount = Money::new(row.try_get("amount_minor")?, currency_of(row)?);
-            Ok(PostingEntry { account: row.try_get("account")?, amount })
+            Ok(PostingEntry {
+                account: row.try_get("account")?,
+                amount,
+            })
         });
         Ok(Self {
             receipt: Receipt {
@@ -120,10 +126,13 @@ struct GetPosting {
 impl TransactionBody for GetPosting {
     type Output = Posting;
     async fn run(&self, tx: &Transaction) -> Result<Posting, Failure> {
-        let row = tx.query_opt(FIND, &[&self.posting, &self.account.to_string()]).await?;
+        let row = tx
+            .query_opt(FIND, &[&self.posting, &self.account.to_string()])
+            .await?;
         let row = row.ok_or_else(|| posting_not_found(self.posting))?;
         let recall = recalls::latest(tx, self.posting).await?;
-        let mut posting = Posting::from_row(&row, &tx.query(ENTRIES, &[&self.posting]).await?, recall)?;
+        let mut posting =
+            Posting::from_row(&row, &tx.query(ENTRIES, &[&self.posting]).await?, recall)?;
         if posting.receipt.kind == PostingKind::Exchange {
             posting.exchange = Some(AppliedRates::read(tx, self.posting).await?);
         }
@@ -181,6 +190,10 @@ pub(super) async fn reverse(
     let text = input::text(&write.body.text)?;
     let account = input::routed_account(&access, &account)?;
     let posting = input::posting(&posting)?;
-    let task = Task::Reversal { account, posting, text: text.to_owned() };
+    let task = Task::Reversal {
+        account,
+        posting,
+        text: text.to_owned(),
+    };
     Ok(access.execute(&write.key, task).await?)
 }

@@ -55,7 +55,11 @@ struct ListReceivables(AccountNumber);
 impl TransactionBody for ListReceivables {
     type Output = Vec<Receivable>;
     async fn run(&self, tx: &Transaction) -> Result<Vec<Receivable>, Failure> {
-        tx.query(OPEN, &[&self.0.to_string(), &LIST_MAX]).await?.iter().map(Receivable::from_row).collect()
+        tx.query(OPEN, &[&self.0.to_string(), &LIST_MAX])
+            .await?
+            .iter()
+            .map(Receivable::from_row)
+            .collect()
     }
 }
 

@@ -53,7 +53,9 @@ pub(super) async fn report_business_days(
     Extension(context): Extension<InstanceContext>,
     headers: HeaderMap,
 ) -> Result<Json<AppReport>, Rejection> {
-    Ok(Json(business_days(&query_units(&context, &headers, "business-day").await?)))
+    Ok(Json(business_days(
+        &query_units(&context, &headers, "business-day").await?,
+    )))
 }
 
 /// Reports the trial balance consolidated over all units.
@@ -66,9 +68,14 @@ pub(super) async fn report_trial_balance(
     headers: HeaderMap,
     Parameters(query): Parameters<ReportQuery>,
 ) -> Result<Json<AppReport>, Rejection> {
-    let resource =
-        query.day.map_or_else(|| "trial-balance".to_owned(), |day| format!("trial-balance?day={day}"));
-    Ok(Json(trial_balance(&query_units(&context, &headers, &resource).await?, query.day)))
+    let resource = query.day.map_or_else(
+        || "trial-balance".to_owned(),
+        |day| format!("trial-balance?day={day}"),
+    );
+    Ok(Json(trial_balance(
+        &query_units(&context, &headers, &resource).await?,
+        query.day,
+    )))
 }
 
 /// Reads `resource` from every unit. A unit's rejection, such as a denial or an unclosed day, fails the report.
@@ -78,52 +85,94 @@ async fn query_units<T: DeserializeOwned>(
     resource: &str,
 ) -> Result<UnitResponses<T>, Problem> {
     Principal::new(Arc::clone(&context.claims))?.require(Scope::Ledger)?;
-    let queries = context.units.slots().into_iter().map(|(unit, slot)| async move {
-        let response = async {
-            // Any account number in the unit's slots routes to it.
-            let (mesh, account) = (context.units.mesh(), AccountNumber::new(slot, 0)?);
-            let url = format!("{}/v1/accounts/{account}/{resource}", mesh.trim_end_matches('/'));
-            let request = context.gateway.get(url).header(AUTHORIZATION, headers.get(AUTHORIZATION)?);
-            let response = request.timeout(TIMEOUT).send().await.ok()?;
-            match response.status() {
-                StatusCode::OK => response.json().await.ok().map(Ok),
-                status if status.is_client_error() => response
-                    .json::<Problem>()
-                    .await
-                    .ok()
-                    .filter(|problem| !problem.is_not_executed())
-                    .map(Err),
-                _ => None,
-            }
-        };
-        Ok((unit.to_string(), response.await.transpose()?))
-    });
-    stream::iter(queries).buffer_unordered(CONCURRENCY).try_collect().await
+    let queries = context
+        .units
+        .slots()
+        .into_iter()
+        .map(|(unit, slot)| async move {
+            let response = async {
+                // Any account number in the unit's slots routes to it.
+                let (mesh, account) = (context.units.mesh(), AccountNumber::new(slot, 0)?);
+                let url = format!(
+                    "{}/v1/accounts/{account}/{resource}",
+                    mesh.trim_end_matches('/')
+                );
+                let request = context
+                    .gateway
+                    .get(url)
+                    .header(AUTHORIZATION, headers.get(AUTHORIZATION)?);
+                let response = request.timeout(TIMEOUT).send().await.ok()?;
+                match response.status() {
+                    StatusCode::OK => response.json().await.ok().map(Ok),
+                    status if status.is_client_error() => response
+                        .json::<Problem>()
+                        .await
+                        .ok()
+                        .filter(|problem| !problem.is_not_executed())
+                        .map(Err),
+                    _ => None,
+                }
+            };
+            Ok((unit.to_string(), response.await.transpose()?))
+        });
+    stream::iter(queries)
+        .buffer_unordered(CONCURRENCY)
+        .try_collect()
+        .await
 }
 
 /// The `unknown` report, if any unit did not respond.
 fn incomplete<T>(units: &UnitResponses<T>) -> Option<AppReport> {
-    let missing = units.iter().filter(|(_, response)| response.is_none()).map(|(unit, _)| unit.as_str());
+    let missing = units
+        .iter()
+        .filter(|(_, response)| response.is_none())
+        .map(|(unit, _)| unit.as_str());
     let summary = match missing.collect::<Vec<_>>().join(", ").as_str() {
         _ if units.is_empty() => Text::new("The bank has no units", "银行尚无单元"),
         "" => return None,
-        missing => Text::new(format!("No response from {missing}"), format!("{missing} 无响应")),
+        missing => Text::new(
+            format!("No response from {missing}"),
+            format!("{missing} 无响应"),
+        ),
     };
-    Some(AppReport { status: ReportStatus::Unknown, summary, notes: Vec::new(), tables: Vec::new() })
+    Some(AppReport {
+        status: ReportStatus::Unknown,
+        summary,
+        notes: Vec::new(),
+        tables: Vec::new(),
+    })
 }
 
 fn column(en: &str, zh: &str, numeric: bool) -> ReportColumn {
-    ReportColumn { title: Text::new(en, zh), numeric }
+    ReportColumn {
+        title: Text::new(en, zh),
+        numeric,
+    }
 }
 
 fn business_days(units: &UnitResponses<BusinessDay>) -> AppReport {
     let rows = units.iter().map(|(unit, day)| {
-        let Some(BusinessDay { open, closing, closed }) = day else {
-            return vec![unit.as_str().into(), Text::new("unknown", "未知"), "-".into(), "-".into()];
+        let Some(BusinessDay {
+            open,
+            closing,
+            closed,
+        }) = day
+        else {
+            return vec![
+                unit.as_str().into(),
+                Text::new("unknown", "未知"),
+                "-".into(),
+                "-".into(),
+            ];
         };
         let closing = closing.as_ref().map_or_else(|| "-".into(), progress);
         let closed = closed.map_or_else(|| "-".to_owned(), |day| day.to_string());
-        vec![unit.as_str().into(), open.to_string().into(), closing, closed.into()]
+        vec![
+            unit.as_str().into(),
+            open.to_string().into(),
+            closing,
+            closed.into(),
+        ]
     });
     let tables = vec![ReportTable {
         title: Text::new("Business days", "营业日"),
@@ -140,11 +189,27 @@ fn business_days(units: &UnitResponses<BusinessDay>) -> AppReport {
         return AppReport { tables, ..report };
     }
     let summary = Text::new("All units responded", "所有单元均已响应");
-    AppReport { status: ReportStatus::Ok, summary, notes: Vec::new(), tables }
+    AppReport {
+        status: ReportStatus::Ok,
+        summary,
+        notes: Vec::new(),
+        tables,
+    }
 }
 
-fn progress(Closing { day, step, ranges, ranges_done }: &Closing) -> Text {
-    let done = if *ranges > 0 { format!(" ({ranges_done}/{ranges})") } else { String::new() };
+fn progress(
+    Closing {
+        day,
+        step,
+        ranges,
+        ranges_done,
+    }: &Closing,
+) -> Text {
+    let done = if *ranges > 0 {
+        format!(" ({ranges_done}/{ranges})")
+    } else {
+        String::new()
+    };
     let zh = match step.as_str() {
         "loans" => "贷款",
         "deposits" => "存款",
@@ -153,7 +218,10 @@ fn progress(Closing { day, step, ranges, ranges_done }: &Closing) -> Text {
         "trial_balance" => "试算平衡",
         other => other,
     };
-    Text::new(format!("{day}: {}{done}", step.replace('_', " ")), format!("{day}：{zh}{done}"))
+    Text::new(
+        format!("{day}: {}{done}", step.replace('_', " ")),
+        format!("{day}：{zh}{done}"),
+    )
 }
 
 fn trial_balance(units: &UnitResponses<TrialBalanceReport>, day: Option<Date>) -> AppReport {
@@ -163,9 +231,19 @@ fn trial_balance(units: &UnitResponses<TrialBalanceReport>, day: Option<Date>) -
     let mut accounts: BTreeMap<(Currency, &str), (Text, [i128; 2])> = BTreeMap::new();
     let mut totals: BTreeMap<Currency, [i128; 2]> = BTreeMap::new();
     let (mut balanced, mut notes) = (true, Vec::new());
-    for (unit, trial) in units.iter().filter_map(|(unit, trial)| Some((unit, trial.as_ref()?))) {
+    for (unit, trial) in units
+        .iter()
+        .filter_map(|(unit, trial)| Some((unit, trial.as_ref()?)))
+    {
         balanced &= trial.balanced;
-        for BranchLedger { member, branch, currency, difference_minor, lines } in &trial.ledgers {
+        for BranchLedger {
+            member,
+            branch,
+            currency,
+            difference_minor,
+            lines,
+        } in &trial.ledgers
+        {
             if *difference_minor != 0 {
                 balanced = false;
                 let difference = amount((*difference_minor).into(), *currency);
@@ -178,7 +256,9 @@ fn trial_balance(units: &UnitResponses<TrialBalanceReport>, day: Option<Date>) -
             }
             for line in lines {
                 let empty = || (Text::new(line.name.as_str(), line.name_zh.as_str()), [0; 2]);
-                let (_, account) = accounts.entry((*currency, &line.code)).or_insert_with(empty);
+                let (_, account) = accounts
+                    .entry((*currency, &line.code))
+                    .or_insert_with(empty);
                 for [debits, credits] in [account, totals.entry(*currency).or_default()] {
                     *debits += i128::from(line.debits_minor);
                     *credits += i128::from(line.credits_minor);
@@ -188,14 +268,26 @@ fn trial_balance(units: &UnitResponses<TrialBalanceReport>, day: Option<Date>) -
     }
     for (currency, [debits, credits]) in &totals {
         balanced &= debits == credits;
-        let [received, sent] = accounts.get(&(*currency, IN_TRANSIT_CODE)).map_or([0; 2], |(_, sums)| *sums);
+        let [received, sent] = accounts
+            .get(&(*currency, IN_TRANSIT_CODE))
+            .map_or([0; 2], |(_, sums)| *sums);
         let net = format!("{} {currency}", amount(received - sent, *currency));
-        notes.push(Text::new(format!("In transit between units: {net}"), format!("单元间在途资金：{net}")));
+        notes.push(Text::new(
+            format!("In transit between units: {net}"),
+            format!("单元间在途资金：{net}"),
+        ));
     }
     let row = |code: &str, name: Text, currency: Currency, [debits, credits]: [i128; 2]| {
         let [debits, credits, balance] =
             [debits, credits, debits - credits].map(|minor| amount(minor, currency).into());
-        vec![code.into(), name, debits, credits, balance, currency.code().into()]
+        vec![
+            code.into(),
+            name,
+            debits,
+            credits,
+            balance,
+            currency.code().into(),
+        ]
     };
     let day = day.map(|day| format!(" ({day})")).unwrap_or_default();
     let table = ReportTable {
@@ -218,14 +310,25 @@ fn trial_balance(units: &UnitResponses<TrialBalanceReport>, day: Option<Date>) -
             .collect(),
     };
     let (status, summary) = if balanced {
-        (ReportStatus::Ok, Text::new("All ledgers balance", "所有账簿借贷平衡"))
+        (
+            ReportStatus::Ok,
+            Text::new("All ledgers balance", "所有账簿借贷平衡"),
+        )
     } else {
         (
             ReportStatus::Failed,
-            Text::new("The ledgers do not balance; investigate immediately", "账簿借贷不平，请立即核查"),
+            Text::new(
+                "The ledgers do not balance; investigate immediately",
+                "账簿借贷不平，请立即核查",
+            ),
         )
     };
-    AppReport { status, summary, notes, tables: vec![table] }
+    AppReport {
+        status,
+        summary,
+        notes,
+        tables: vec![table],
+    }
 }
 
 /// Formats minor units with thousands separators and the currency's decimals.
@@ -240,7 +343,11 @@ fn amount(minor: i128, currency: Currency) -> String {
         }
         text.push(digit);
     }
-    if decimals > 0 { text + "." + fraction } else { text }
+    if decimals > 0 {
+        text + "." + fraction
+    } else {
+        text
+    }
 }
 
 #[cfg(test)]
@@ -264,13 +371,27 @@ mod tests {
     }
 
     fn cells(rows: &[Vec<Text>]) -> Vec<String> {
-        rows.iter().map(|row| row.iter().map(Text::en).collect::<Vec<_>>().join("|")).collect()
+        rows.iter()
+            .map(|row| row.iter().map(Text::en).collect::<Vec<_>>().join("|"))
+            .collect()
     }
 
     #[test]
     fn sums_all_units() {
-        let sent = trial(0, &[line("201101", 123_456_789, 0), line(IN_TRANSIT_CODE, 0, 123_456_789)]);
-        let received = trial(0, &[line("201101", 0, 100_000_000), line(IN_TRANSIT_CODE, 100_000_000, 0)]);
+        let sent = trial(
+            0,
+            &[
+                line("201101", 123_456_789, 0),
+                line(IN_TRANSIT_CODE, 0, 123_456_789),
+            ],
+        );
+        let received = trial(
+            0,
+            &[
+                line("201101", 0, 100_000_000),
+                line(IN_TRANSIT_CODE, 100_000_000, 0),
+            ],
+        );
         let report = consolidate(json!({"unit-1": sent, "unit-2": received}));
         assert_eq!(report.status, ReportStatus::Ok);
         let rows = [
@@ -278,33 +399,50 @@ mod tests {
             "300101|name|1,000,000.00|1,234,567.89|-234,567.89|CNY",
         ];
         assert_eq!(cells(&report.tables[0].rows), rows);
-        assert_eq!(cells(&report.tables[0].footer), ["|Total|2,234,567.89|2,234,567.89|0.00|CNY"]);
-        assert_eq!(cells(&[report.notes]), ["In transit between units: -234,567.89 CNY"]);
+        assert_eq!(
+            cells(&report.tables[0].footer),
+            ["|Total|2,234,567.89|2,234,567.89|0.00|CNY"]
+        );
+        assert_eq!(
+            cells(&[report.notes]),
+            ["In transit between units: -234,567.89 CNY"]
+        );
     }
 
     #[test]
     fn locates_imbalance() {
         let report = consolidate(json!({"unit-1": trial(-5, &[line("201101", 0, 5)])}));
         assert_eq!(report.status, ReportStatus::Failed);
-        assert_eq!(report.notes[0].en(), "unit-1, member 1001, branch 0001: out of balance by -0.05 CNY");
+        assert_eq!(
+            report.notes[0].en(),
+            "unit-1, member 1001, branch 0001: out of balance by -0.05 CNY"
+        );
     }
 
     #[test]
     fn omits_totals_without_all_units() {
         for units in [json!({"unit-1": trial(0, &[]), "unit-2": null}), json!({})] {
             let report = consolidate(units);
-            assert_eq!((report.status, report.tables.len()), (ReportStatus::Unknown, 0));
+            assert_eq!(
+                (report.status, report.tables.len()),
+                (ReportStatus::Unknown, 0)
+            );
         }
     }
 
     #[test]
     fn lists_business_days() {
-        let closing = json!({"day": "2026-12-17", "step": "trial_balance", "ranges": 0, "ranges_done": 0});
+        let closing =
+            json!({"day": "2026-12-17", "step": "trial_balance", "ranges": 0, "ranges_done": 0});
         let units = json!({"a": {"open": "2026-12-18"}, "c": null,
             "b": {"open": "2026-12-18", "closing": closing, "closed": "2026-12-16"}});
         let report = business_days(&serde_json::from_value(units).unwrap());
         assert_eq!(report.status, ReportStatus::Unknown);
-        let rows = ["a|2026-12-18|-|-", "b|2026-12-18|2026-12-17: trial balance|2026-12-16", "c|unknown|-|-"];
+        let rows = [
+            "a|2026-12-18|-|-",
+            "b|2026-12-18|2026-12-17: trial balance|2026-12-16",
+            "c|unknown|-|-",
+        ];
         assert_eq!(cells(&report.tables[0].rows), rows);
     }
 

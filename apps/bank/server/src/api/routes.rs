@@ -8,9 +8,10 @@ use utoipa_axum::routes;
 
 use super::state::ApiState;
 use super::{
-    account_states, accounts, balance, bulk_transfers, business_day, camt053, catalog, credit_lines,
-    customers, exchange, holds, kyc, loans, members, officers, orders, pacs008, pain001, payments, postings,
-    receivables, reports, statement, suspense, time_deposits, trial_balance, vouchers,
+    account_states, accounts, balance, bulk_transfers, business_day, camt053, catalog,
+    credit_lines, customers, exchange, holds, kyc, loans, members, officers, orders, pacs008,
+    pain001, payments, postings, receivables, reports, statement, suspense, time_deposits,
+    trial_balance, vouchers,
 };
 use crate::api::events::endpoint;
 
@@ -48,10 +49,16 @@ pub(crate) fn router() -> OpenApiRouter<Arc<ApiState>> {
         .routes(routes!(holds::get_hold))
         .routes(routes!(holds::capture))
         .routes(routes!(holds::release))
-        .routes(routes!(suspense::place_in_suspense, suspense::list_suspense))
+        .routes(routes!(
+            suspense::place_in_suspense,
+            suspense::list_suspense
+        ))
         .routes(routes!(suspense::release))
         .routes(routes!(receivables::list))
-        .routes(routes!(account_states::get_state, account_states::change_account_state))
+        .routes(routes!(
+            account_states::get_state,
+            account_states::change_account_state
+        ))
         .routes(routes!(account_states::place_block))
         .routes(routes!(account_states::lift_block))
         .routes(routes!(members::put_member, members::get_member))

@@ -47,26 +47,48 @@ pub(crate) async fn run(unit: UnitContext, state: &Arc<ApiState>) {
     }
 }
 
-async fn execute(unit: &UnitContext, state: &Arc<ApiState>, key: &FileKey, row: &Row) -> Result<(), Failure> {
-    let (FileDates { window, due_through }, due) =
-        (FileDates::from_row(row)?, row.try_get::<_, Date>("due")?);
+async fn execute(
+    unit: &UnitContext,
+    state: &Arc<ApiState>,
+    key: &FileKey,
+    row: &Row,
+) -> Result<(), Failure> {
+    let (
+        FileDates {
+            window,
+            due_through,
+        },
+        due,
+    ) = (FileDates::from_row(row)?, row.try_get::<_, Date>("due")?);
     let content: Vec<u8> = row.try_get("content")?;
-    let file = state.xml.run(move || pain001::read(&content, window)).await?;
-    let file =
-        file.map_err(|errors| Failure::internal(format!("a stored payment file is invalid: {errors}")))?;
+    let file = state
+        .xml
+        .run(move || pain001::read(&content, window))
+        .await?;
+    let file = file.map_err(|errors| {
+        Failure::internal(format!("a stored payment file is invalid: {errors}"))
+    })?;
     let access = Access::of_stored_claims(state, unit, row.try_get("sender")?)?;
     let debtors = resolve_debtors(&access, &file).await?;
     let orders = to_instructions(state, &access, &debtors, &file).into_iter();
-    let orders: Vec<_> =
-        orders.filter(|(day, _)| (due..=due_through).contains(day)).map(|(_, order)| order).collect();
+    let orders: Vec<_> = orders
+        .filter(|(day, _)| (due..=due_through).contains(day))
+        .map(|(_, order)| order)
+        .collect();
     for chunk in orders.chunks(access.batch_max()) {
-        let (_, results) =
-            submit_each(&access, chunk.to_vec()).await.map_err(|rejection| Failure::Rejected(rejection.0))?;
-        if let Some(problem) = results.into_iter().filter_map(Result::err).find(is_undecided) {
+        let (_, results) = submit_each(&access, chunk.to_vec())
+            .await
+            .map_err(|rejection| Failure::Rejected(rejection.0))?;
+        if let Some(problem) = results
+            .into_iter()
+            .filter_map(Result::err)
+            .find(is_undecided)
+        {
             return Err(Failure::Rejected(problem));
         }
     }
-    unit.write(&Advance(key, next_day_after(&file, due_through))).await
+    unit.write(&Advance(key, next_day_after(&file, due_through)))
+        .await
 }
 
 struct Next<'a>(&'a FileKey);
@@ -86,7 +108,10 @@ impl TransactionBody for Advance<'_> {
     async fn run(&self, tx: &Transaction) -> Result<(), Failure> {
         let Self(FileKey(account, message_id), next) = self;
         match next {
-            Some(due) => tx.query(POSTPONE, &[account, message_id, due]).await.map(drop),
+            Some(due) => tx
+                .query(POSTPONE, &[account, message_id, due])
+                .await
+                .map(drop),
             None => tx.query(DELETE, &[account, message_id]).await.map(drop),
         }
     }

@@ -67,10 +67,14 @@ impl ApiState {
         to: Payee,
     ) -> Result<InstructionKind, Problem> {
         match &self.clearing {
-            None => Err(Problem::new(Code::Rejected, "no clearing system is configured")),
-            Some(others) if others.code == to.bank => {
-                Err(Problem::new(Code::RequestInvalid, "the account is at this bank; use a transfer"))
-            }
+            None => Err(Problem::new(
+                Code::Rejected,
+                "no clearing system is configured",
+            )),
+            Some(others) if others.code == to.bank => Err(Problem::new(
+                Code::RequestInvalid,
+                "the account is at this bank; use a transfer",
+            )),
             Some(_) => Ok(InstructionKind::Payment { from, to }),
         }
     }

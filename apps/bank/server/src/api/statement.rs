@@ -139,24 +139,41 @@ impl TransactionBody for GetStatement {
     async fn run(&self, tx: &Transaction) -> Result<Statement, Failure> {
         let account = self.account.to_string();
         let currency = account_currency(tx, self.account).await?;
-        let skipped = tx.query_opt(BEFORE_CURSOR, &[&account, &self.from, &self.after]).await?;
-        let skipped: i64 = skipped.map(|row| row.try_get("minor")).transpose()?.unwrap_or_default();
-        let opening = opening_balance(tx, self.account, self.from).await?.checked_add(skipped);
+        let skipped = tx
+            .query_opt(BEFORE_CURSOR, &[&account, &self.from, &self.after])
+            .await?;
+        let skipped: i64 = skipped
+            .map(|row| row.try_get("minor"))
+            .transpose()?
+            .unwrap_or_default();
+        let opening = opening_balance(tx, self.account, self.from)
+            .await?
+            .checked_add(skipped);
         let opening = opening.ok_or_else(|| Failure::internal("balance overflow"))?;
         // The extra row indicates whether there is a next page.
         let page_size = usize::from(self.limit);
         let limit = i64::from(self.limit) + 1;
-        let rows = tx.query(ENTRIES, &[&account, &self.from, &self.to, &self.after, &limit]).await?;
+        let rows = tx
+            .query(
+                ENTRIES,
+                &[&account, &self.from, &self.to, &self.after, &limit],
+            )
+            .await?;
         let mut balance = opening;
-        let entries =
-            rows.iter().take(page_size).map(|row| StatementEntry::from_row(row, currency, &mut balance));
+        let entries = rows
+            .iter()
+            .take(page_size)
+            .map(|row| StatementEntry::from_row(row, currency, &mut balance));
         let entries = entries.collect::<Result<Vec<_>, _>>()?;
         let last = entries.last().filter(|_| rows.len() > page_size);
         Ok(Statement {
             account,
             opening: Money::new(opening, currency),
             closing: Money::new(balance, currency),
-            next: last.map(|last| Next { from: last.booking_day, after: last.entry }),
+            next: last.map(|last| Next {
+                from: last.booking_day,
+                after: last.entry,
+            }),
             entries,
         })
     }
@@ -173,14 +190,35 @@ pub(super) async fn get_statement(
     Path(account): Path<String>,
     Parameters(period): Parameters<Period>,
 ) -> Result<Json<Statement>, Rejection> {
-    let Period { from, to, after, limit } = period;
+    let Period {
+        from,
+        to,
+        after,
+        limit,
+    } = period;
     let limit = limit.unwrap_or(PAGE_DEFAULT);
     if !(1..=PAGE_MAX).contains(&limit) {
-        return Err(Rejection::new(Code::RequestInvalid, format!("limit must be between 1 and {PAGE_MAX}")));
+        return Err(Rejection::new(
+            Code::RequestInvalid,
+            format!("limit must be between 1 and {PAGE_MAX}"),
+        ));
     }
     if from > to {
-        return Err(Rejection::new(Code::RequestInvalid, "the period ends before it begins"));
+        return Err(Rejection::new(
+            Code::RequestInvalid,
+            "the period ends before it begins",
+        ));
     }
     let account = input::routed_account(&access, &account)?;
-    Ok(Json(access.read(&GetStatement { account, from, to, after: after.unwrap_or(0), limit }).await?))
+    Ok(Json(
+        access
+            .read(&GetStatement {
+                account,
+                from,
+                to,
+                after: after.unwrap_or(0),
+                limit,
+            })
+            .await?,
+    ))
 }

@@ -77,7 +77,11 @@ struct ListSuspense(AccountNumber);
 impl TransactionBody for ListSuspense {
     type Output = Vec<SuspenseItem>;
     async fn run(&self, tx: &Transaction) -> Result<Vec<SuspenseItem>, Failure> {
-        tx.query(OPEN, &[&self.0.to_string(), &OPEN_MAX]).await?.iter().map(SuspenseItem::from_row).collect()
+        tx.query(OPEN, &[&self.0.to_string(), &OPEN_MAX])
+            .await?
+            .iter()
+            .map(SuspenseItem::from_row)
+            .collect()
     }
 }
 
@@ -98,7 +102,11 @@ pub(super) async fn place_in_suspense(
     let amount = write.body.amount.check()?;
     let text = input::text(&write.body.text)?;
     let account = input::routed_account(&access, &account)?;
-    let task = Task::Suspense { account, amount, text: text.to_owned() };
+    let task = Task::Suspense {
+        account,
+        amount,
+        text: text.to_owned(),
+    };
     Ok(access.execute(&write.key, task).await?)
 }
 
@@ -136,13 +144,22 @@ pub(super) async fn release(
 ) -> Result<Reply, Rejection> {
     let text = input::text(&write.body.text)?;
     let account = input::routed_account(&access, &account)?;
-    let to = access.resolver().resolve_optional(write.body.to.as_deref()).await?;
+    let to = access
+        .resolver()
+        .resolve_optional(write.body.to.as_deref())
+        .await?;
     if to.is_some_and(|to| !access.unit().owns(to.slot())) {
-        let detail = "`to` must be in the same unit; release the item there or in cash, then transfer";
+        let detail =
+            "`to` must be in the same unit; release the item there or in cash, then transfer";
         return Err(Rejection::new(BankCode::AccountInOtherUnit, detail));
     }
 
     let item = input::posting(&item)?;
-    let task = Task::SuspenseRelease { account, item, to, text: text.to_owned() };
+    let task = Task::SuspenseRelease {
+        account,
+        item,
+        to,
+        text: text.to_owned(),
+    };
     Ok(access.execute(&write.key, task).await?)
 }

@@ -51,7 +51,18 @@ pub(super) async fn open(
     let product = input::product(&write.body.product)?.to_owned();
     let from = input::routed_account(&access, &account)?;
     let TimeDepositRequest { months, renews, .. } = write.body;
-    Ok(access.execute(&write.key, Task::TimeDeposit { from, product, amount, months, renews }).await?)
+    Ok(access
+        .execute(
+            &write.key,
+            Task::TimeDeposit {
+                from,
+                product,
+                amount,
+                months,
+                renews,
+            },
+        )
+        .await?)
 }
 
 struct GetTimeDeposit(AccountNumber);
@@ -61,7 +72,11 @@ impl TransactionBody for GetTimeDeposit {
     async fn run(&self, tx: &Transaction) -> Result<TimeDepositView, Failure> {
         let catalog = Catalog::read(tx).await?;
         let opened = CurrentContract::read_today(tx, self.0, &catalog).await?;
-        TimeDepositView::of(self.0, opened.deposit.paid_to.account, &opened.deposit.holding)
+        TimeDepositView::of(
+            self.0,
+            opened.deposit.paid_to.account,
+            &opened.deposit.holding,
+        )
     }
 }
 
@@ -106,7 +121,9 @@ pub(super) async fn withdraw(
 ) -> Result<Reply, Rejection> {
     let amount = write.body.amount.as_ref().map(Amount::check).transpose()?;
     let account = input::routed_account(&access, &account)?;
-    Ok(access.execute(&write.key, Task::TimeDepositWithdrawal { account, amount }).await?)
+    Ok(access
+        .execute(&write.key, Task::TimeDepositWithdrawal { account, amount })
+        .await?)
 }
 
 /// Gives notice of a withdrawal from a notice deposit.
@@ -126,7 +143,9 @@ pub(super) async fn give_notice(
     let amount = write.body.amount.check()?;
     let account = input::routed_account(&access, &account)?;
     let notice = Some((amount, write.body.on));
-    Ok(access.execute(&write.key, Task::Notice { account, notice }).await?)
+    Ok(access
+        .execute(&write.key, Task::Notice { account, notice })
+        .await?)
 }
 
 /// Cancels the notice; the notice period earns no interest.
@@ -144,5 +163,13 @@ pub(super) async fn cancel_notice(
     write: Write<EmptyBody>,
 ) -> Result<Reply, Rejection> {
     let account = input::routed_account(&access, &account)?;
-    Ok(access.execute(&write.key, Task::Notice { account, notice: None }).await?)
+    Ok(access
+        .execute(
+            &write.key,
+            Task::Notice {
+                account,
+                notice: None,
+            },
+        )
+        .await?)
 }

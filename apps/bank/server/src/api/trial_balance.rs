@@ -88,8 +88,14 @@ impl TransactionBody for GetTrialBalance {
     type Output = TrialBalanceReport;
     async fn run(&self, tx: &Transaction) -> Result<TrialBalanceReport, Failure> {
         let days = Days::read(tx).await?;
-        if let Some(day) = self.day.filter(|day| days.closed.is_none_or(|closed| *day > closed)) {
-            return Err(Failure::rejected(BankCode::DayRejected, format!("{day} is not closed")));
+        if let Some(day) = self
+            .day
+            .filter(|day| days.closed.is_none_or(|closed| *day > closed))
+        {
+            return Err(Failure::rejected(
+                BankCode::DayRejected,
+                format!("{day} is not closed"),
+            ));
         }
         let mut trial = closed_turnover(tx, self.day.or(days.closed)).await?;
         if self.year_closed {
@@ -115,26 +121,33 @@ impl TransactionBody for GetTrialBalance {
 }
 
 fn report(day: Date, trial: &TrialBalance) -> Result<TrialBalanceReport, Failure> {
-    let to_i64 =
-        |minor: i128| i64::try_from(minor).map_err(|_| Failure::internal("a turnover is out of range"));
+    let to_i64 = |minor: i128| {
+        i64::try_from(minor).map_err(|_| Failure::internal("a turnover is out of range"))
+    };
     let chart = accounting_rules()?.chart;
     let mut all: BTreeMap<(String, String, Currency), BranchLedger> = BTreeMap::new();
     for (place, currency, code, turnover) in trial.lines() {
         let (member, branch) = (place.member.to_string(), place.branch.to_string());
-        let ledger = all.entry((member.clone(), branch.clone(), currency)).or_insert_with(|| BranchLedger {
-            member,
-            branch,
-            currency,
-            difference_minor: 0,
-            lines: Vec::new(),
-        });
+        let ledger = all
+            .entry((member.clone(), branch.clone(), currency))
+            .or_insert_with(|| BranchLedger {
+                member,
+                branch,
+                currency,
+                difference_minor: 0,
+                lines: Vec::new(),
+            });
         let balance_minor = to_i64(turnover.balance())?;
         ledger.difference_minor = ledger.difference_minor.saturating_add(balance_minor);
         let account = chart.get(code);
         ledger.lines.push(TrialBalanceLine {
             code: code.to_string(),
-            name: account.map(|account| account.english.clone()).unwrap_or_default(),
-            name_zh: account.map(|account| account.name.clone()).unwrap_or_default(),
+            name: account
+                .map(|account| account.english.clone())
+                .unwrap_or_default(),
+            name_zh: account
+                .map(|account| account.name.clone())
+                .unwrap_or_default(),
             debits_minor: to_i64(turnover.debits)?,
             credits_minor: to_i64(turnover.credits)?,
             balance_minor,
@@ -164,6 +177,10 @@ pub(super) async fn get_trial_balance(
     input::routed_account(&access, &account)?;
     let TrialBalanceQuery { day, year_closed } = as_of;
     let mut trial = access.read(&GetTrialBalance { day, year_closed }).await?;
-    trial.ledgers.retain(|ledger| access.member_filter().is_none_or(|member| ledger.member == member));
+    trial.ledgers.retain(|ledger| {
+        access
+            .member_filter()
+            .is_none_or(|member| ledger.member == member)
+    });
     Ok(Json(trial))
 }

@@ -22,7 +22,9 @@ struct GetVoucher<'a> {
 impl TransactionBody for GetVoucher<'_> {
     type Output = VoucherView;
     async fn run(&self, tx: &Transaction) -> Result<VoucherView, Failure> {
-        find(tx, FIND, self.member, self.posting).await.map(|(voucher, _)| voucher)
+        find(tx, FIND, self.member, self.posting)
+            .await
+            .map(|(voucher, _)| voucher)
     }
 }
 
@@ -43,7 +45,10 @@ pub(super) async fn book_voucher(
 ) -> Result<Reply, Rejection> {
     routed_member(&access, &member)?;
     write.body.check(&member)?;
-    let task = Task::Voucher { member, voucher: Box::new(write.body) };
+    let task = Task::Voucher {
+        member,
+        voucher: Box::new(write.body),
+    };
     Ok(access.execute(&write.key, task).await?)
 }
 
@@ -62,7 +67,14 @@ pub(super) async fn get_voucher(
 ) -> Result<Json<VoucherView>, Rejection> {
     routed_member(&access, &member)?;
     let posting = input::posting(&posting)?;
-    Ok(Json(access.read(&GetVoucher { member: &member, posting }).await?))
+    Ok(Json(
+        access
+            .read(&GetVoucher {
+                member: &member,
+                posting,
+            })
+            .await?,
+    ))
 }
 
 /// Reverses a voucher, at most once, with the original value date.
@@ -85,6 +97,10 @@ pub(super) async fn reverse_voucher(
     routed_member(&access, &member)?;
     let text = input::text(&write.body.text)?.to_owned();
     let posting = input::posting(&posting)?;
-    let task = Task::VoucherReversal { member, posting, text };
+    let task = Task::VoucherReversal {
+        member,
+        posting,
+        text,
+    };
     Ok(access.execute(&write.key, task).await?)
 }

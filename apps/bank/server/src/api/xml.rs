@@ -32,7 +32,8 @@ impl XmlWorker {
             let _permit = permit;
             work()
         });
-        task.await.map_err(|error| Failure::internal(format!("XML processing failed: {error}")))
+        task.await
+            .map_err(|error| Failure::internal(format!("XML processing failed: {error}")))
     }
 }
 

@@ -1,8 +1,9 @@
 //! Translates stored product versions and customer agreements into the auditor's model.
 
 use dujiang_bank_auditor::input::{
-    DayCount, Deposit, DepositTerms, Fixing, FloatingTerms, Loan, Method, NoticeCancellation, NoticeRecord,
-    PrepaymentRecord, Product, RateRef, Remainder, Revolving, RollConvention, Term, Tier, TimeDeposit,
+    DayCount, Deposit, DepositTerms, Fixing, FloatingTerms, Loan, Method, NoticeCancellation,
+    NoticeRecord, PrepaymentRecord, Product, RateRef, Remainder, Revolving, RollConvention, Term,
+    Tier, TimeDeposit,
 };
 use dujiang_bank_domain::Money;
 use jiff::civil::Date;
@@ -25,14 +26,46 @@ const TERM: &[&str] = &["223102"];
 const LOAN: &[&str] = &["113201", "113202", "130401"];
 
 static CLASSES: [Class; 8] = [
-    Class { name: "personal-current", principal: "201101", accruals: CURRENT },
-    Class { name: "personal-term", principal: "201102", accruals: TERM },
-    Class { name: "company-current", principal: "201103", accruals: CURRENT },
-    Class { name: "company-term", principal: "201104", accruals: TERM },
-    Class { name: "notice", principal: "201105", accruals: TERM },
-    Class { name: "personal-loan", principal: "130301", accruals: LOAN },
-    Class { name: "farmer-loan", principal: "130302", accruals: LOAN },
-    Class { name: "company-loan", principal: "130303", accruals: LOAN },
+    Class {
+        name: "personal-current",
+        principal: "201101",
+        accruals: CURRENT,
+    },
+    Class {
+        name: "personal-term",
+        principal: "201102",
+        accruals: TERM,
+    },
+    Class {
+        name: "company-current",
+        principal: "201103",
+        accruals: CURRENT,
+    },
+    Class {
+        name: "company-term",
+        principal: "201104",
+        accruals: TERM,
+    },
+    Class {
+        name: "notice",
+        principal: "201105",
+        accruals: TERM,
+    },
+    Class {
+        name: "personal-loan",
+        principal: "130301",
+        accruals: LOAN,
+    },
+    Class {
+        name: "farmer-loan",
+        principal: "130302",
+        accruals: LOAN,
+    },
+    Class {
+        name: "company-loan",
+        principal: "130303",
+        accruals: LOAN,
+    },
 ];
 
 impl Class {
@@ -77,12 +110,14 @@ impl StoredAgreement {
                     terms,
                 }))
             }
-            ("fixed_term" | "notice_deposit", [accrued]) => {
-                time_deposit(kind, accrued, &Vec::deserialize(self.contract.as_ref()?).ok()?)
-            }
-            ("term_loan" | "revolving_credit", [interest, penalty, allowance]) => {
-                self.loan(kind, [interest, penalty, allowance]).map(Product::Loan)
-            }
+            ("fixed_term" | "notice_deposit", [accrued]) => time_deposit(
+                kind,
+                accrued,
+                &Vec::deserialize(self.contract.as_ref()?).ok()?,
+            ),
+            ("term_loan" | "revolving_credit", [interest, penalty, allowance]) => self
+                .loan(kind, [interest, penalty, allowance])
+                .map(Product::Loan),
             _ => None,
         }
     }
@@ -153,21 +188,38 @@ fn business_day_convention(name: &Value) -> Option<RollConvention> {
 fn repaid_early(early: &Value, shorter: bool) -> Option<Vec<PrepaymentRecord>> {
     let one = |early: &Value| {
         let on = Date::deserialize(&early["on"]).ok()?;
-        Some(PrepaymentRecord { on, minor: early["minor"].as_i64()?, shorter })
+        Some(PrepaymentRecord {
+            on,
+            minor: early["minor"].as_i64()?,
+            shorter,
+        })
     };
     early.as_array()?.iter().map(one).collect()
 }
 
 /// Revolving credit terms. Only monthly billing at a single daily rate is supported.
 fn revolving(credit: &Value) -> Option<Revolving> {
-    let DepositTerms { tiers, fixing, days, settles_in, settles_on, whole_units, remainder, .. } =
-        terms(&credit["interest"])?;
+    let DepositTerms {
+        tiers,
+        fixing,
+        days,
+        settles_in,
+        settles_on,
+        whole_units,
+        remainder,
+        ..
+    } = terms(&credit["interest"])?;
     let [Tier { rate, .. }] = <[Tier; 1]>::try_from(tiers).ok()?;
     let expected = fixing == Fixing::EachDay && settles_in.len() == 12 && !whole_units;
-    let (flat, share) = (&credit["minimum_payment"]["flat"], &credit["minimum_payment"]["share"]);
+    let (flat, share) = (
+        &credit["minimum_payment"]["flat"],
+        &credit["minimum_payment"]["share"],
+    );
     let (minimum, minimum_minor) = match flat["minor"].as_i64() {
         Some(minor) => ("0%", minor),
-        None if share["max_minor"].is_null() => (share["rate"].as_str()?, share["min_minor"].as_i64()?),
+        None if share["max_minor"].is_null() => {
+            (share["rate"].as_str()?, share["min_minor"].as_i64()?)
+        }
         None => return None,
     };
     (expected && remainder == Remainder::Carried).then(|| Revolving {
@@ -207,10 +259,15 @@ struct StoredDeposit {
 
 fn time_deposit(kind: &Value, accrued: &str, versions: &[ContractVersion]) -> Option<Product> {
     // A deposit withdrawn on its opening day earns no interest.
-    let Some(first) = &versions.first()?.contract else { return Some(Product::Plain) };
+    let Some(first) = &versions.first()?.contract else {
+        return Some(Product::Plain);
+    };
     let (rate, term) = match first.deposit.months {
         None => (rate_of(&kind["rate"])?, None),
-        Some(months) => (rate_of_term(&kind["rates"], months)?, Some(term(kind, months, first.renews)?)),
+        Some(months) => (
+            rate_of_term(&kind["rates"], months)?,
+            Some(term(kind, months, first.renews)?),
+        ),
     };
     Some(Product::Time(TimeDeposit {
         accrued: accrued.to_owned(),
@@ -219,7 +276,10 @@ fn time_deposit(kind: &Value, accrued: &str, versions: &[ContractVersion]) -> Op
         term,
         notice_terms: match &kind["notice"] {
             Value::Null => None,
-            notice => Some((number(&notice["notice_days"])?, notice["withdrawal_min_minor"].as_i64()?)),
+            notice => Some((
+                number(&notice["notice_days"])?,
+                notice["withdrawal_min_minor"].as_i64()?,
+            )),
         },
         notices: notices(versions)?,
         tax: match &kind["tax"] {
@@ -231,7 +291,11 @@ fn time_deposit(kind: &Value, accrued: &str, versions: &[ContractVersion]) -> Op
 
 /// The rate of the longest tier that does not exceed `months`.
 fn rate_of_term(tiers: &Value, months: u16) -> Option<RateRef> {
-    let reached = |tier: &&Value| tier["from_months"].as_u64().is_some_and(|from| from <= months.into());
+    let reached = |tier: &&Value| {
+        tier["from_months"]
+            .as_u64()
+            .is_some_and(|from| from <= months.into())
+    };
     rate_of(&tiers.as_array()?.iter().rfind(reached)?["rate"])
 }
 
@@ -259,8 +323,12 @@ fn notices(versions: &[ContractVersion]) -> Option<Vec<NoticeRecord>> {
     let mut given = Vec::new();
     let (mut previous, mut minor): (Option<NoticeRecord>, i64) = (None, 0);
     for ContractVersion { since, contract } in versions {
-        let current = contract.as_ref().and_then(|contract| contract.notice.clone());
-        let left = contract.as_ref().map_or(0, |contract| contract.deposit.principal.minor);
+        let current = contract
+            .as_ref()
+            .and_then(|contract| contract.notice.clone());
+        let left = contract
+            .as_ref()
+            .map_or(0, |contract| contract.deposit.principal.minor);
         let withdrawn = left < minor;
         if let Some(ended) = previous.filter(|previous| current.as_ref() != Some(previous)) {
             let on_schedule = ended.withdraws < *since || ended.withdraws == *since && withdrawn;
@@ -268,14 +336,23 @@ fn notices(versions: &[ContractVersion]) -> Option<Vec<NoticeRecord>> {
                 return None;
             }
             let taken_back = (!on_schedule).then(|| NoticeCancellation::at_end_of(*since));
-            given.push(NoticeRecord { cancelled: taken_back, ..ended });
+            given.push(NoticeRecord {
+                cancelled: taken_back,
+                ..ended
+            });
         }
         // A notice given and cancelled on the same day does not affect that day's withdrawals.
-        let lapsed = contract.iter().flat_map(|contract| &contract.deposit.lapsed);
-        given.extend(lapsed.filter(|notice| notice.given == *since).map(|notice| NoticeRecord {
-            cancelled: Some(NoticeCancellation::at_end_of(*since)),
-            ..notice.clone()
-        }));
+        let lapsed = contract
+            .iter()
+            .flat_map(|contract| &contract.deposit.lapsed);
+        given.extend(
+            lapsed
+                .filter(|notice| notice.given == *since)
+                .map(|notice| NoticeRecord {
+                    cancelled: Some(NoticeCancellation::at_end_of(*since)),
+                    ..notice.clone()
+                }),
+        );
         (previous, minor) = (current, left);
     }
     given.extend(previous);
@@ -284,10 +361,17 @@ fn notices(versions: &[ContractVersion]) -> Option<Vec<NoticeRecord>> {
 
 fn terms(interest: &Value) -> Option<DepositTerms> {
     let (rule, rate) = interest["rate"].as_object()?.iter().next()?;
-    let tier =
-        |tier: &Value| Some(Tier { from_minor: tier["from_minor"].as_i64()?, rate: rate_of(&tier["rate"])? });
+    let tier = |tier: &Value| {
+        Some(Tier {
+            from_minor: tier["from_minor"].as_i64()?,
+            rate: rate_of(&tier["rate"])?,
+        })
+    };
     let tiers = match rule.as_str() {
-        "single" => vec![Tier { from_minor: 0, rate: rate_of(rate)? }],
+        "single" => vec![Tier {
+            from_minor: 0,
+            rate: rate_of(rate)?,
+        }],
         "whole_balance" | "marginal" => rate.as_array()?.iter().map(tier).collect::<Option<_>>()?,
         _ => return None,
     };
@@ -306,7 +390,11 @@ fn terms(interest: &Value) -> Option<DepositTerms> {
         settles_on,
         compounds: interest["compounds"].as_bool()?,
         whole_units: interest["balance_basis"] == "major_units",
-        remainder: if interest["remainder"] == "dropped" { Remainder::Dropped } else { Remainder::Carried },
+        remainder: if interest["remainder"] == "dropped" {
+            Remainder::Dropped
+        } else {
+            Remainder::Carried
+        },
         tax: match &interest["tax"] {
             Value::Null => None,
             tax => Some(rate_of(tax)?),
@@ -324,7 +412,10 @@ fn rate_of(source: &Value) -> Option<RateRef> {
     }
     let posted = &source["posted"];
     let spread = posted["spread"].as_str().unwrap_or("0%");
-    Some(RateRef::Posted(posted["name"].as_str()?.to_owned(), spread.to_owned()))
+    Some(RateRef::Posted(
+        posted["name"].as_str()?.to_owned(),
+        spread.to_owned(),
+    ))
 }
 
 /// Settlement months and day of the month.
@@ -360,15 +451,27 @@ mod tests {
     #[test]
     fn resolves_only_constant_terms() {
         let (old, new) = (version("1%", "opening"), version("2%", "opening"));
-        let versions = terms(&in_force(&[old.clone(), new.clone()], 1).unwrap()["interest"]).unwrap();
+        let versions =
+            terms(&in_force(&[old.clone(), new.clone()], 1).unwrap()["interest"]).unwrap();
         assert_eq!(versions.tiers[0].rate, RateRef::Fixed("1%".into()));
-        assert_eq!(versions.tiers[1].rate, RateRef::Posted("current".into(), "-0.1%".into()));
+        assert_eq!(
+            versions.tiers[1].rate,
+            RateRef::Posted("current".into(), "-0.1%".into())
+        );
         assert!(versions.marginal && !versions.compounds && versions.tax.is_none());
         assert_eq!(
-            (versions.settles_in.len(), versions.settles_on, versions.days),
+            (
+                versions.settles_in.len(),
+                versions.settles_on,
+                versions.days
+            ),
             (12, 31, DayCount::Act365F)
         );
-        assert_eq!(in_force(&[version("1%", "day"), new], 1), None, "the terms follow later versions");
+        assert_eq!(
+            in_force(&[version("1%", "day"), new], 1),
+            None,
+            "the terms follow later versions"
+        );
         assert!(in_force(&[version("1%", "day"), version("1%", "day")], 2).is_some());
         assert_eq!(in_force(&[old], 2), None, "there is no such version");
     }
@@ -402,11 +505,26 @@ mod tests {
         // Versions after the notice, and the expected notices.
         for (later, expected) in [
             (vec![], Some(vec![notice(3, 10, None)])),
-            (vec![version_on(5, 5, Some(&first), &[])], Some(vec![notice(3, 10, None)])),
-            (vec![version_on(5, 10, None, &[&first])], Some(vec![notice(3, 10, Some(5))])),
-            (vec![version_on(10, 5, None, &[])], Some(vec![notice(3, 10, None)])),
-            (vec![version_on(10, 10, None, &[&first])], Some(vec![notice(3, 10, Some(10))])),
-            (vec![version_on(11, 5, None, &[])], Some(vec![notice(3, 10, None)])),
+            (
+                vec![version_on(5, 5, Some(&first), &[])],
+                Some(vec![notice(3, 10, None)]),
+            ),
+            (
+                vec![version_on(5, 10, None, &[&first])],
+                Some(vec![notice(3, 10, Some(5))]),
+            ),
+            (
+                vec![version_on(10, 5, None, &[])],
+                Some(vec![notice(3, 10, None)]),
+            ),
+            (
+                vec![version_on(10, 10, None, &[&first])],
+                Some(vec![notice(3, 10, Some(10))]),
+            ),
+            (
+                vec![version_on(11, 5, None, &[])],
+                Some(vec![notice(3, 10, None)]),
+            ),
             (
                 vec![version_on(10, 5, Some(&second), &[])],
                 Some(vec![notice(3, 10, None), notice(10, 17, None)]),
@@ -437,6 +555,9 @@ mod tests {
         };
         let class = Class::of("personal-term.saving").unwrap();
         assert_eq!(agreed.product(class, &kind), Some(Product::Plain));
-        assert_eq!(agreed.product(Class::of("personal-loan").unwrap(), &kind), None);
+        assert_eq!(
+            agreed.product(Class::of("personal-loan").unwrap(), &kind),
+            None
+        );
     }
 }

@@ -29,14 +29,22 @@ pub(super) struct AccountOpening<'a> {
 impl Launch {
     /// Returns `None` for an end of sale, which does not affect existing accounts.
     pub(super) fn from_row(row: &Row) -> Result<Option<Self>, Failure> {
-        let Some(version) = row.try_get("version")? else { return Ok(None) };
-        Ok(Some(Self { version, from: row.try_get("first_day")?, audience: row.try_get("audience")? }))
+        let Some(version) = row.try_get("version")? else {
+            return Ok(None);
+        };
+        Ok(Some(Self {
+            version,
+            from: row.try_get("first_day")?,
+            audience: row.try_get("audience")?,
+        }))
     }
 
     /// True if the launch's audience includes the account. An omitted criterion matches everything.
     fn covers(&self, opened: &AccountOpening<'_>) -> bool {
         let same_unit = |names: &Value, name: &str| {
-            names.as_array().is_none_or(|names| names.iter().any(|one| one == name))
+            names
+                .as_array()
+                .is_none_or(|names| names.iter().any(|one| one == name))
         };
         same_unit(&self.audience["members"], opened.member)
             && same_unit(&self.audience["cohorts"], opened.cohort)
@@ -51,8 +59,14 @@ pub(super) fn conditions(
 ) -> Option<Vec<Conditions>> {
     let version = |number: i32| versions.get(usize::try_from(number).ok()?.checked_sub(1)?);
     let own = version(opened.version)?;
-    let own_launches: Vec<&Launch> = launches.iter().filter(|launch| launch.covers(opened)).collect();
-    let mut days: Vec<Date> = own_launches.iter().map(|launch| launch.from.max(opened.on)).collect();
+    let own_launches: Vec<&Launch> = launches
+        .iter()
+        .filter(|launch| launch.covers(opened))
+        .collect();
+    let mut days: Vec<Date> = own_launches
+        .iter()
+        .map(|launch| launch.from.max(opened.on))
+        .collect();
     days.push(opened.on);
     days.sort_unstable();
     days.dedup();
@@ -60,10 +74,16 @@ pub(super) fn conditions(
     for day in days {
         let begun = own_launches.iter().filter(|launch| launch.from <= day);
         // Among launches with the same start date, the latest wins.
-        let today =
-            begun.max_by_key(|launch| launch.from).map_or(Some(own), |launch| version(launch.version))?;
-        let of =
-            |group: &str| if own["version_policy"][group] == "opening" { &own[group] } else { &today[group] };
+        let today = begun
+            .max_by_key(|launch| launch.from)
+            .map_or(Some(own), |launch| version(launch.version))?;
+        let of = |group: &str| {
+            if own["version_policy"][group] == "opening" {
+                &own[group]
+            } else {
+                &today[group]
+            }
+        };
         let limit = |name: &str| of("limits")[name].as_i64();
         all.push(Conditions {
             account: opened.account.to_owned(),
@@ -93,21 +113,34 @@ fn has_fees_or_limits(conditions: &Conditions) -> bool {
         day_max_minor: largest_day_minor,
         ..
     } = conditions;
-    let limits = [balance_min_minor, balance_max_minor, largest_minor, largest_day_minor];
+    let limits = [
+        balance_min_minor,
+        balance_max_minor,
+        largest_minor,
+        largest_day_minor,
+    ];
     let costs_by_date = conditions.opening_minor != 0 || conditions.month_minor != 0;
     costs_by_date || !conditions.fees.is_empty() || limits.into_iter().any(Option::is_some)
 }
 
 /// The flat fee for an opening or a month: 0 if there is none, `None` if it is malformed.
 fn scheduled_fee(fees: &Value, event: &str) -> Option<i64> {
-    let fee = fees.as_array().into_iter().flatten().find(|fee| fee["event"] == event);
+    let fee = fees
+        .as_array()
+        .into_iter()
+        .flatten()
+        .find(|fee| fee["event"] == event);
     fee.map_or(Some(0), |fee| fee["amount"]["flat"]["minor"].as_i64())
 }
 
 /// Transaction fees.
 fn fees(fees: &Value) -> Option<Vec<Fee>> {
-    let Some(fees) = fees.as_array() else { return Some(Vec::new()) };
-    let of_orders = fees.iter().filter(|fee| fee["event"] != "opening" && fee["event"] != "month");
+    let Some(fees) = fees.as_array() else {
+        return Some(Vec::new());
+    };
+    let of_orders = fees
+        .iter()
+        .filter(|fee| fee["event"] != "opening" && fee["event"] != "month");
     of_orders.map(fee).collect()
 }
 
@@ -122,7 +155,10 @@ fn fee(fee: &Value) -> Option<Fee> {
     let (flat, share) = (&fee["amount"]["flat"], &fee["amount"]["share"]);
     let (rate, at_least_minor) = match flat["minor"].as_i64() {
         Some(minor) => ("0%", minor),
-        None => (share["rate"].as_str()?, share["min_minor"].as_i64().unwrap_or(0)),
+        None => (
+            share["rate"].as_str()?,
+            share["min_minor"].as_i64().unwrap_or(0),
+        ),
     };
     Some(Fee {
         kind,
@@ -156,7 +192,11 @@ mod tests {
             json!({"fees": costs(100), "limits": {"day_max_minor": 5}}),
             json!({"fees": costs(200), "limits": {"day_max_minor": 6}, "version_policy": {"fees": "opening", "limits": "day"}}),
         ];
-        let launch = |version, day, audience| Launch { version, from: may(day), audience };
+        let launch = |version, day, audience| Launch {
+            version,
+            from: may(day),
+            audience,
+        };
         let launches = [
             launch(1, 1, json!({})),
             launch(2, 10, json!({"members": ["0002"]})),
@@ -164,45 +204,97 @@ mod tests {
             launch(2, 20, json!({})),
         ];
         let all = |member, cohort, on, under| {
-            let opened = AccountOpening { account: "6", member, cohort, on: may(on), version: under };
+            let opened = AccountOpening {
+                account: "6",
+                member,
+                cohort,
+                on: may(on),
+                version: under,
+            };
             let all = conditions(&opened, &versions, &launches).unwrap();
             let brief = |one: &Conditions| {
-                (one.from.day(), one.fees.first().map(|fee| fee.min_minor), one.day_max_minor)
+                (
+                    one.from.day(),
+                    one.fees.first().map(|fee| fee.min_minor),
+                    one.day_max_minor,
+                )
             };
             all.iter().map(brief).collect::<Vec<_>>()
         };
-        assert_eq!(all("0001", "", 5, 1), [(5, None, None), (20, Some(100), Some(5))]);
-        let member = [(5, None, None), (10, Some(100), Some(5)), (20, Some(100), Some(5))];
+        assert_eq!(
+            all("0001", "", 5, 1),
+            [(5, None, None), (20, Some(100), Some(5))]
+        );
+        let member = [
+            (5, None, None),
+            (10, Some(100), Some(5)),
+            (20, Some(100), Some(5)),
+        ];
         assert_eq!(all("0002", "", 5, 1), member);
-        assert_eq!(all("0001", "pilot", 25, 3), [(25, Some(200), Some(5))], "fees are fixed at opening");
+        assert_eq!(
+            all("0001", "pilot", 25, 3),
+            [(25, Some(200), Some(5))],
+            "fees are fixed at opening"
+        );
         let early = conditions(
-            &AccountOpening { account: "6", member: "0001", cohort: "", on: may(5), version: 1 },
+            &AccountOpening {
+                account: "6",
+                member: "0001",
+                cohort: "",
+                on: may(5),
+                version: 1,
+            },
             &versions,
             &launches[..1],
         );
         assert_eq!(early, Some(Vec::new()), "it has none");
         let unknown = json!({"fees": [flat("smile", 1)]});
-        let opened = AccountOpening { account: "6", member: "0001", cohort: "", on: may(5), version: 1 };
+        let opened = AccountOpening {
+            account: "6",
+            member: "0001",
+            cohort: "",
+            on: may(5),
+            version: 1,
+        };
         assert_eq!(conditions(&opened, &[unknown], &[]), None);
     }
 
     #[test]
     fn monthly_fee_follows_version_but_opening_fee_does_not() {
-        let costs = |opening, month| json!({"fees": [flat("opening", opening), flat("month", month)]});
+        let costs =
+            |opening, month| json!({"fees": [flat("opening", opening), flat("month", month)]});
         let versions = [costs(30, 50), costs(31, 51)];
-        let launch = |version, day| Launch { version, from: may(day), audience: json!({}) };
-        let opened = AccountOpening { account: "6", member: "0001", cohort: "", on: may(5), version: 1 };
+        let launch = |version, day| Launch {
+            version,
+            from: may(day),
+            audience: json!({}),
+        };
+        let opened = AccountOpening {
+            account: "6",
+            member: "0001",
+            cohort: "",
+            on: may(5),
+            version: 1,
+        };
         let all = conditions(&opened, &versions, &[launch(1, 1), launch(2, 20)]).unwrap();
         let brief = |one: &Conditions| (one.from.day(), one.opening_minor, one.month_minor);
-        assert_eq!(all.iter().map(brief).collect::<Vec<_>>(), [(5, 30, 50), (20, 30, 51)]);
+        assert_eq!(
+            all.iter().map(brief).collect::<Vec<_>>(),
+            [(5, 30, 50), (20, 30, 51)]
+        );
     }
 
     #[test]
     fn parses_percentage_fee_bounds() {
         let share = json!({"event": "deposit", "free_per_month": 2,
             "amount": {"share": {"rate": "0.1%", "min_minor": 5, "max_minor": 50}}});
-        let wanted =
-            Fee { kind: Kind::Deposit, free: 2, rate: "0.1%".into(), min_minor: 5, max_minor: Some(50) };
+        let wanted = Fee {
+            kind: Kind::Deposit,
+            free: 2,
+            rate: "0.1%".into(),
+            min_minor: 5,
+            max_minor: Some(50),
+        };
         assert_eq!(fee(&share), Some(wanted));
     }
 }

@@ -18,8 +18,8 @@ use tokio_postgres::Row;
 use super::agreements::{Class, StoredAgreement, in_force};
 use super::conditions::{self, AccountOpening, Launch};
 use super::queries::{
-    self, AUDIT_ENTRIES_QUERY, AUDIT_SNAPSHOT_QUERIES, FAMILY, announced, closing, currency, exchange,
-    exchange_rate, holidays, kind, line, number, parse_gl_key, rate, risk,
+    self, AUDIT_ENTRIES_QUERY, AUDIT_SNAPSHOT_QUERIES, FAMILY, announced, closing, currency,
+    exchange, exchange_rate, holidays, kind, line, number, parse_gl_key, rate, risk,
 };
 
 /// Entries per read; fits well within the transaction timeout.
@@ -27,8 +27,12 @@ const PAGE: i64 = 50_000;
 /// The position of the unclosed days' entries in [`AUDIT_SNAPSHOT_QUERIES`].
 const LATER_ENTRIES: usize = 6;
 /// Internal accounts for transfers between units and banks, carried by the centre.
-const SETTLEMENT_ACCOUNTS: [(&str, &str); 4] =
-    [("in_transit", "300101"), ("clearing", "300104"), ("nostro", "100302"), ("suspense", "224101")];
+const SETTLEMENT_ACCOUNTS: [(&str, &str); 4] = [
+    ("in_transit", "300101"),
+    ("clearing", "300104"),
+    ("nostro", "100302"),
+    ("suspense", "224101"),
+];
 const CASH: &str = "100101";
 /// Customer receivables other than loans.
 const RECEIVABLES: &str = "122102";
@@ -56,7 +60,10 @@ impl AuditExtract {
     pub async fn families(units: Vec<UnitContext>) -> Result<Vec<Vec<UnitContext>>, Failure> {
         let mut families = BTreeMap::<String, Vec<_>>::new();
         for unit in units {
-            families.entry(unit.read(&Family).await?.try_get("id")?).or_default().push(unit);
+            families
+                .entry(unit.read(&Family).await?.try_get("id")?)
+                .or_default()
+                .push(unit);
         }
         Ok(families.into_values().collect())
     }
@@ -72,10 +79,15 @@ impl AuditExtract {
             let row = unit.read(&Family).await?;
             let is_present = |slot: i32| {
                 let slot = u16::try_from(slot).ok().and_then(Slot::new);
-                family.iter().any(|member| slot.is_some_and(|slot| member.unit().owns(slot)))
+                family
+                    .iter()
+                    .any(|member| slot.is_some_and(|slot| member.unit().owns(slot)))
             };
             if row.try_get("is_splitting")?
-                || !row.try_get::<_, Vec<i32>>("slots")?.into_iter().all(is_present)
+                || !row
+                    .try_get::<_, Vec<i32>>("slots")?
+                    .into_iter()
+                    .all(is_present)
             {
                 return Err(Failure::internal(
                     "the unit was split; wait for the cleanup, and connect to the homes of all its parts",
@@ -94,8 +106,13 @@ impl AuditExtract {
         }
         let mut whole = whole.ok_or_else(|| Failure::internal("the family has no unit"))?;
         for ((index, unit), mut rows) in family.iter().enumerate().zip(later) {
-            let (first, mut page) =
-                (whole.input.entries.len(), Page { through: whole.input.closed_through, after: 0 });
+            let (first, mut page) = (
+                whole.input.entries.len(),
+                Page {
+                    through: whole.input.closed_through,
+                    after: 0,
+                },
+            );
             loop {
                 whole.add(&rows)?;
                 rows = unit.read(&page).await?;
@@ -110,15 +127,25 @@ impl AuditExtract {
     }
 
     /// Adds the accounts and totals of another unit of the family. Both have the same reference data.
-    fn merge(mut self, Self { input: other, skipped, indexes }: Self) -> Result<Self, Failure> {
+    fn merge(
+        mut self,
+        Self {
+            input: other,
+            skipped,
+            indexes,
+        }: Self,
+    ) -> Result<Self, Failure> {
         let input = &mut self.input;
         if input.closed_through != other.closed_through {
             return Err(Failure::internal(
                 "the parts of a split unit have closed different days; repeat the audit later",
             ));
         }
-        self.indexes
-            .extend(indexes.into_iter().map(|(account, index)| (account, input.accounts.len() + index)));
+        self.indexes.extend(
+            indexes
+                .into_iter()
+                .map(|(account, index)| (account, input.accounts.len() + index)),
+        );
         for (product, count) in skipped {
             *self.skipped.entry(product).or_default() += count;
         }
@@ -139,8 +166,10 @@ impl AuditExtract {
             };
             match input.trial.iter_mut().find(is_same) {
                 Some(own) => {
-                    (own.debits_minor, own.credits_minor) =
-                        (own.debits_minor + line.debits_minor, own.credits_minor + line.credits_minor);
+                    (own.debits_minor, own.credits_minor) = (
+                        own.debits_minor + line.debits_minor,
+                        own.credits_minor + line.credits_minor,
+                    );
                 }
                 None => input.trial.push(line),
             }
@@ -149,7 +178,9 @@ impl AuditExtract {
     }
 
     /// Builds the extract from the results of [`AUDIT_SNAPSHOT_QUERIES`], without the entries of closed days.
-    pub fn from_snapshot(snapshot: &[Vec<Row>; AUDIT_SNAPSHOT_QUERIES.len()]) -> Result<Self, Failure> {
+    pub fn from_snapshot(
+        snapshot: &[Vec<Row>; AUDIT_SNAPSHOT_QUERIES.len()],
+    ) -> Result<Self, Failure> {
         let [
             through,
             accounts,
@@ -165,7 +196,9 @@ impl AuditExtract {
             dormant,
             launches,
         ] = snapshot;
-        let through = through.first().ok_or_else(|| Failure::internal("the unit has no business day"))?;
+        let through = through
+            .first()
+            .ok_or_else(|| Failure::internal("the unit has no business day"))?;
         let clearing = Clearing {
             centre: CENTRE.to_owned(),
             desk: CENTRE.to_owned(),
@@ -184,8 +217,14 @@ impl AuditExtract {
             clearing: Some(clearing),
             receivables: Some(Receivables {
                 code: RECEIVABLES.to_owned(),
-                restricted: restricted.iter().map(|row| row.try_get("account")).collect::<Result<_, _>>()?,
-                dormant: dormant.iter().map(queries::dormant).collect::<Result<_, _>>()?,
+                restricted: restricted
+                    .iter()
+                    .map(|row| row.try_get("account"))
+                    .collect::<Result<_, _>>()?,
+                dormant: dormant
+                    .iter()
+                    .map(queries::dormant)
+                    .collect::<Result<_, _>>()?,
                 // Prepayment fees are not extracted.
                 income_complete: false,
             }),
@@ -193,19 +232,34 @@ impl AuditExtract {
             overdraft_allowance: Some(ALLOWANCE.to_owned()),
             retained_profit: Some(RETAINED.to_owned()),
             exchanges: Exchanges {
-                rates: exchange_rates.iter().map(exchange_rate).collect::<Result<_, _>>()?,
+                rates: exchange_rates
+                    .iter()
+                    .map(exchange_rate)
+                    .collect::<Result<_, _>>()?,
                 deals: exchanges.iter().map(exchange).collect::<Result<_, _>>()?,
             },
             balances: Vec::with_capacity(accounts.len()),
             trial: trial.iter().map(line).collect::<Result<_, _>>()?,
         };
-        let mut extract = Self { input, skipped: BTreeMap::new(), indexes: HashMap::new() };
+        let mut extract = Self {
+            input,
+            skipped: BTreeMap::new(),
+            indexes: HashMap::new(),
+        };
         let mut lines: HashMap<&str, ProductHistory> = HashMap::new();
         for row in products {
-            lines.entry(row.try_get("code")?).or_default().versions.push(row.try_get("product")?);
+            lines
+                .entry(row.try_get("code")?)
+                .or_default()
+                .versions
+                .push(row.try_get("product")?);
         }
         for row in launches {
-            lines.entry(row.try_get("code")?).or_default().launches.extend(Launch::from_row(row)?);
+            lines
+                .entry(row.try_get("code")?)
+                .or_default()
+                .launches
+                .extend(Launch::from_row(row)?);
         }
         for row in accounts {
             extract.add_account(row, &lines)?;
@@ -227,10 +281,15 @@ impl AuditExtract {
         Ok(())
     }
 
-    fn add_account(&mut self, row: &Row, lines: &HashMap<&str, ProductHistory>) -> Result<(), Failure> {
+    fn add_account(
+        &mut self,
+        row: &Row,
+        lines: &HashMap<&str, ProductHistory>,
+    ) -> Result<(), Failure> {
         let (account, code): (String, &str) = (row.try_get("account")?, row.try_get("product")?);
-        let class = Class::of(code)
-            .ok_or_else(|| Failure::internal(format!("{account} is of an unknown class: {code}")))?;
+        let class = Class::of(code).ok_or_else(|| {
+            Failure::internal(format!("{account} is of an unknown class: {code}"))
+        })?;
         let own = StoredAgreement {
             carried_minor: row.try_get("imported_interest_minor")?,
             lent_minor: row.try_get("principal_minor")?,
@@ -244,12 +303,24 @@ impl AuditExtract {
         // An imported contract began in the legacy system, and an account that is not live may continue there.
         let is_unverifiable: bool = row.try_get("is_unverifiable")?;
         let terms = in_force(&line.versions, opened_under).filter(|_| !is_unverifiable);
-        let product = terms.and_then(|kind| own.product(class, kind)).unwrap_or_else(|| {
-            *self.skipped.entry(code.to_owned()).or_default() += 1;
-            Product::UnknownTerms(class.accruals.iter().map(|code| (*code).to_owned()).collect())
-        });
+        let product = terms
+            .and_then(|kind| own.product(class, kind))
+            .unwrap_or_else(|| {
+                *self.skipped.entry(code.to_owned()).or_default() += 1;
+                Product::UnknownTerms(
+                    class
+                        .accruals
+                        .iter()
+                        .map(|code| (*code).to_owned())
+                        .collect(),
+                )
+            });
         // Only current accounts have fees and limits.
-        if line.versions.first().is_some_and(|version| version["kind"]["type"] == "current") {
+        if line
+            .versions
+            .first()
+            .is_some_and(|version| version["kind"]["type"] == "current")
+        {
             let opened = AccountOpening {
                 account: &account,
                 member: row.try_get("member")?,
@@ -258,15 +329,23 @@ impl AuditExtract {
                 version: opened_under,
             };
             let conditions = conditions::conditions(&opened, &line.versions, &line.launches);
-            let unread = || Failure::internal(format!("the fees or limits of {code} are malformed"));
+            let unread =
+                || Failure::internal(format!("the fees or limits of {code} are malformed"));
             self.input.conditions.extend(conditions.ok_or_else(unread)?);
         }
-        self.indexes.insert(account.clone(), self.input.accounts.len());
+        self.indexes
+            .insert(account.clone(), self.input.accounts.len());
         let balance_minor = row.try_get("balance_minor")?;
-        self.input.balances.push(ReportedBalance { account: account.clone(), balance_minor });
+        self.input.balances.push(ReportedBalance {
+            account: account.clone(),
+            balance_minor,
+        });
         self.input.accounts.push(Account {
             account,
-            entity: BookingEntity { member: row.try_get("member")?, branch: row.try_get("branch")? },
+            entity: BookingEntity {
+                member: row.try_get("member")?,
+                branch: row.try_get("branch")?,
+            },
             currency: currency(row)?,
             opened: row.try_get("opened_on")?,
             closed: row.try_get("closed_on")?,
@@ -279,20 +358,30 @@ impl AuditExtract {
 
     /// Sets a loan's write-off date from the entry that ends it.
     fn mark_written_off(&mut self, entry: &Entry) {
-        let number = entry.account.as_ref().and_then(|account| self.indexes.get(account));
+        let number = entry
+            .account
+            .as_ref()
+            .and_then(|account| self.indexes.get(account));
         let account = number.and_then(|number| self.input.accounts.get_mut(*number));
-        if let Some(Account { product: Product::Loan(loan), .. }) = account {
+        if let Some(Account {
+            product: Product::Loan(loan),
+            ..
+        }) = account
+        {
             loan.written_off = Some(entry.booked_on);
         }
     }
 
     fn entry(&self, row: &Row) -> Result<Entry, Failure> {
-        let (ordered_for, account): (String, String) = (row.try_get("ordered_for")?, row.try_get("account")?);
+        let (ordered_for, account): (String, String) =
+            (row.try_get("ordered_for")?, row.try_get("account")?);
         let (posting, gives_back): (String, Option<String>) =
             (row.try_get("posting")?, row.try_get("gives_back")?);
         let kind = match kind(row.try_get("kind")?) {
             // A transaction fee has its instruction's ID as UUID version 8. Other fees are prepayment fees.
-            Kind::Fee if gives_back.is_none() && posting.as_bytes().get(14) != Some(&b'8') => Kind::Other,
+            Kind::Fee if gives_back.is_none() && posting.as_bytes().get(14) != Some(&b'8') => {
+                Kind::Other
+            }
             kind => kind,
         };
         let is_customers = account.starts_with(|first: char| first.is_ascii_digit());
@@ -308,7 +397,11 @@ impl AuditExtract {
             number: number(row, "entry")?,
             posting,
             kind,
-            account: if is_customers { Some(account) } else { is_attributed.then_some(ordered_for) },
+            account: if is_customers {
+                Some(account)
+            } else {
+                is_attributed.then_some(ordered_for)
+            },
             entity: place,
             code,
             currency: currency(row)?,
@@ -322,21 +415,34 @@ impl AuditExtract {
 
     /// Branch and code of an entry without an explicit GL key: its account's or, for cash, the ordering
     /// account's branch.
-    fn default_gl(&self, account: &str, ordered_for: &str) -> Result<(BookingEntity, String), Failure> {
+    fn default_gl(
+        &self,
+        account: &str,
+        ordered_for: &str,
+    ) -> Result<(BookingEntity, String), Failure> {
         let home = |account: &str| {
             let stored = self.input.accounts.get(*self.indexes.get(account)?)?;
             Some((stored.entity.clone(), stored.principal.clone()))
         };
-        let between = SETTLEMENT_ACCOUNTS.iter().find(|(name, _)| *name == account);
+        let between = SETTLEMENT_ACCOUNTS
+            .iter()
+            .find(|(name, _)| *name == account);
         let found = match between {
             Some((_, code)) => Some((
-                BookingEntity { member: CENTRE.to_owned(), branch: CENTRE.to_owned() },
+                BookingEntity {
+                    member: CENTRE.to_owned(),
+                    branch: CENTRE.to_owned(),
+                },
                 (*code).to_owned(),
             )),
-            None if account == "cash" => home(ordered_for).map(|(place, _)| (place, CASH.to_owned())),
+            None if account == "cash" => {
+                home(ordered_for).map(|(place, _)| (place, CASH.to_owned()))
+            }
             None => home(account),
         };
-        found.ok_or_else(|| Failure::internal(format!("an entry of {account} has no general ledger key")))
+        found.ok_or_else(|| {
+            Failure::internal(format!("an entry of {account} has no general ledger key"))
+        })
     }
 }
 
@@ -368,7 +474,8 @@ struct Snapshot;
 impl TransactionBody for Snapshot {
     type Output = [Vec<Row>; AUDIT_SNAPSHOT_QUERIES.len()];
     async fn run(&self, tx: &Transaction) -> Result<Self::Output, Failure> {
-        tx.batch(&AUDIT_SNAPSHOT_QUERIES.map(|sql| BoundStatement::new(sql, &[]))).await
+        tx.batch(&AUDIT_SNAPSHOT_QUERIES.map(|sql| BoundStatement::new(sql, &[])))
+            .await
     }
 }
 
@@ -381,6 +488,7 @@ struct Page {
 impl TransactionBody for Page {
     type Output = Vec<Row>;
     async fn run(&self, tx: &Transaction) -> Result<Vec<Row>, Failure> {
-        tx.query(AUDIT_ENTRIES_QUERY, &[&self.through, &self.after, &PAGE]).await
+        tx.query(AUDIT_ENTRIES_QUERY, &[&self.through, &self.after, &PAGE])
+            .await
     }
 }

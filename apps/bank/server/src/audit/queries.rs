@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use dujiang_bank_auditor::Currency;
 use dujiang_bank_auditor::input::{
-    BookingEntity, Closing, DormancyPeriod, Exchange, ExchangeRate, Holidays, Kind, PostedRate, ReportedLine,
-    Risk,
+    BookingEntity, Closing, DormancyPeriod, Exchange, ExchangeRate, Holidays, Kind, PostedRate,
+    ReportedLine, Risk,
 };
 use dujiang_sdk::Failure;
 use jiff::civil::Date;
@@ -115,7 +115,8 @@ pub const AUDIT_ENTRIES_QUERY: &str =
 
 pub(super) fn currency(row: &Row) -> Result<Currency, Failure> {
     let code: &str = row.try_get("currency")?;
-    code.parse().map_err(|_| Failure::internal(format!("unknown currency {code}")))
+    code.parse()
+        .map_err(|_| Failure::internal(format!("unknown currency {code}")))
 }
 
 pub(super) fn number(row: &Row, column: &str) -> Result<u64, Failure> {
@@ -124,7 +125,11 @@ pub(super) fn number(row: &Row, column: &str) -> Result<u64, Failure> {
 }
 
 pub(super) fn rate(row: &Row) -> Result<PostedRate, Failure> {
-    Ok(PostedRate { name: row.try_get("name")?, from: row.try_get("since")?, rate: row.try_get("rate")? })
+    Ok(PostedRate {
+        name: row.try_get("name")?,
+        from: row.try_get("since")?,
+        rate: row.try_get("rate")?,
+    })
 }
 
 /// All versions of a reference table.
@@ -171,12 +176,21 @@ pub(super) fn holidays(from: Date, table: &Value) -> Option<Holidays> {
         Value::Null => Some(BTreeSet::new()),
         days => BTreeSet::deserialize(days).ok(),
     };
-    Some(Holidays { from, closed: days("closed")?, worked: days("open")? })
+    Some(Holidays {
+        from,
+        closed: days("closed")?,
+        worked: days("open")?,
+    })
 }
 
 pub(super) fn exchange_rate(row: &Row) -> Result<ExchangeRate, Failure> {
     let (buying, selling) = (row.try_get("buying")?, row.try_get("selling")?);
-    Ok(ExchangeRate { currency: currency(row)?, since: row.try_get("since")?, buying, selling })
+    Ok(ExchangeRate {
+        currency: currency(row)?,
+        since: row.try_get("since")?,
+        buying,
+        selling,
+    })
 }
 
 pub(super) fn exchange(row: &Row) -> Result<Exchange, Failure> {
@@ -189,7 +203,10 @@ pub(super) fn exchange(row: &Row) -> Result<Exchange, Failure> {
 }
 
 pub(super) fn closing(row: &Row) -> Result<Closing, Failure> {
-    Ok(Closing { day: row.try_get("day")?, last_entry: number(row, "last_entry")? })
+    Ok(Closing {
+        day: row.try_get("day")?,
+        last_entry: number(row, "last_entry")?,
+    })
 }
 
 pub(super) fn dormant(row: &Row) -> Result<DormancyPeriod, Failure> {
@@ -217,9 +234,17 @@ pub(super) fn line(row: &Row) -> Result<ReportedLine, Failure> {
 pub(super) fn parse_gl_key(key: &str) -> Result<(BookingEntity, String), Failure> {
     let parts: Vec<&str> = key.split('/').collect();
     let [member, branch, code] = parts[..] else {
-        return Err(Failure::internal(format!("malformed general ledger key {key:?}")));
+        return Err(Failure::internal(format!(
+            "malformed general ledger key {key:?}"
+        )));
     };
-    Ok((BookingEntity { member: member.to_owned(), branch: branch.to_owned() }, code.to_owned()))
+    Ok((
+        BookingEntity {
+            member: member.to_owned(),
+            branch: branch.to_owned(),
+        },
+        code.to_owned(),
+    ))
 }
 
 pub(super) fn kind(name: &str) -> Kind {

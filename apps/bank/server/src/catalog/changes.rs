@@ -20,17 +20,21 @@ use crate::common::errors::internal_error;
 
 const VERSIONS: &str = "SELECT count(*)::integer AS count FROM product_versions WHERE code = $1";
 const VERSION: &str = "SELECT product FROM product_versions WHERE code = $1 AND version = $2";
-const ADD_VERSION: &str = "INSERT INTO product_versions (code, version, product) VALUES ($1, $2, $3)";
+const ADD_VERSION: &str =
+    "INSERT INTO product_versions (code, version, product) VALUES ($1, $2, $3)";
 const LAUNCHES: &str = "SELECT count(*)::integer AS count FROM product_launches WHERE code = $1";
 const ADD_LAUNCH: &str = "
     INSERT INTO product_launches (code, launch, version, first_day, audience)
     VALUES ($1, $2, $3, $4::date, $5)";
-const HAS_CONDITIONS: &str = "INSERT INTO products_with_conditions VALUES ($1) ON CONFLICT DO NOTHING";
+const HAS_CONDITIONS: &str =
+    "INSERT INTO products_with_conditions VALUES ($1) ON CONFLICT DO NOTHING";
 
-const ALL_VERSIONS: &str = "SELECT version, product FROM product_versions WHERE code = $1 ORDER BY version";
+const ALL_VERSIONS: &str =
+    "SELECT version, product FROM product_versions WHERE code = $1 ORDER BY version";
 const ALL_LAUNCHES: &str = "
     SELECT launch, version, first_day, audience FROM product_launches WHERE code = $1 ORDER BY launch";
-const HISTORY: &str = "SELECT first_day, rate FROM announced_rates WHERE name = $1 ORDER BY first_day";
+const HISTORY: &str =
+    "SELECT first_day, rate FROM announced_rates WHERE name = $1 ORDER BY first_day";
 /// Skips existing rows.
 const ADD_RATES: &str = "
     INSERT INTO announced_rates (name, first_day, rate, received_on)
@@ -85,23 +89,37 @@ pub(crate) struct Counts {
 }
 
 /// All versions and launches of a product, in order.
-pub(crate) async fn product_items(tx: &Transaction, code: &str) -> Result<Vec<CatalogItem>, Failure> {
+pub(crate) async fn product_items(
+    tx: &Transaction,
+    code: &str,
+) -> Result<Vec<CatalogItem>, Failure> {
     let mut items = Vec::new();
     for row in tx.query(ALL_VERSIONS, &[&code]).await? {
         let document: Value = row.try_get("product")?;
         let product = serde_json::from_value(document)
             .map_err(|error| Failure::internal(format!("malformed catalog product: {error}")))?;
-        items.push(CatalogItem::Version { code: code.to_owned(), version: row.try_get("version")?, product });
+        items.push(CatalogItem::Version {
+            code: code.to_owned(),
+            version: row.try_get("version")?,
+            product,
+        });
     }
     for row in tx.query(ALL_LAUNCHES, &[&code]).await? {
         let version: Option<i32> = row.try_get("version")?;
         let malformed = || Failure::internal("a launch of the catalog is malformed");
         let terms = Launch {
-            version: version.map(u32::try_from).transpose().map_err(|_| malformed())?,
+            version: version
+                .map(u32::try_from)
+                .transpose()
+                .map_err(|_| malformed())?,
             from: row.try_get("first_day")?,
             audience: serde_json::from_value(row.try_get("audience")?).map_err(|_| malformed())?,
         };
-        items.push(CatalogItem::Launch { code: code.to_owned(), launch: row.try_get("launch")?, terms });
+        items.push(CatalogItem::Launch {
+            code: code.to_owned(),
+            launch: row.try_get("launch")?,
+            terms,
+        });
     }
     Ok(items)
 }
@@ -115,15 +133,24 @@ pub(crate) async fn rate_item(tx: &Transaction, name: &str) -> Result<CatalogIte
         history.push((row.try_get("first_day")?, rate));
     }
     if history.is_empty() {
-        return Err(Failure::rejected(BankCode::RateUnknown, "no rate of that name was announced"));
+        return Err(Failure::rejected(
+            BankCode::RateUnknown,
+            "no rate of that name was announced",
+        ));
     }
-    Ok(CatalogItem::Rate { name: name.to_owned(), history })
+    Ok(CatalogItem::Rate {
+        name: name.to_owned(),
+        history,
+    })
 }
 
 /// Locks the catalog until the transaction ends and counts a product's versions and launches.
 pub(crate) async fn lock_counts(tx: &Transaction, code: &str) -> Result<Counts, Failure> {
     tx.query(LOCK_CATALOG, &[]).await?;
-    Ok(Counts { versions: count(tx, VERSIONS, code).await?, launches: count(tx, LAUNCHES, code).await? })
+    Ok(Counts {
+        versions: count(tx, VERSIONS, code).await?,
+        launches: count(tx, LAUNCHES, code).await?,
+    })
 }
 
 async fn count(tx: &Transaction, sql: &'static str, code: &str) -> Result<i32, Failure> {
@@ -134,7 +161,11 @@ async fn count(tx: &Transaction, sql: &'static str, code: &str) -> Result<i32, F
 /// redelivered.
 pub(crate) async fn apply_replicated(tx: &Transaction, item: &CatalogItem) -> Result<(), Failure> {
     match item {
-        CatalogItem::Version { code, version, product } => {
+        CatalogItem::Version {
+            code,
+            version,
+            product,
+        } => {
             let existing = lock_counts(tx, code).await?.versions;
             if *version <= existing {
                 return require_same_version(tx, code, *version, product).await;
@@ -142,19 +173,32 @@ pub(crate) async fn apply_replicated(tx: &Transaction, item: &CatalogItem) -> Re
             require_next(*version, existing)?;
             add_version(tx, code, *version, product).await
         }
-        CatalogItem::Launch { code, launch, terms } => {
+        CatalogItem::Launch {
+            code,
+            launch,
+            terms,
+        } => {
             let existing = lock_counts(tx, code).await?;
             if *launch <= existing.launches {
                 return Ok(());
             }
             require_next(*launch, existing.launches)?;
-            if terms.version.is_some_and(|version| i64::from(version) > i64::from(existing.versions)) {
+            if terms
+                .version
+                .is_some_and(|version| i64::from(version) > i64::from(existing.versions))
+            {
                 return Err(out_of_order());
             }
             // A late launch takes effect on the open day, so past days never change.
             let open = open_day(tx).await?;
-            let effective = Launch { from: terms.from.max(open), ..terms.clone() };
-            let previous_day = effective.from.yesterday().map_err(|error| internal_error(&error))?;
+            let effective = Launch {
+                from: terms.from.max(open),
+                ..terms.clone()
+            };
+            let previous_day = effective
+                .from
+                .yesterday()
+                .map_err(|error| internal_error(&error))?;
             match add_launch(tx, code, *launch, &effective, previous_day).await {
                 // The message with the referenced rate is still in flight.
                 Err(Failure::Rejected(problem)) if problem.code == BankCode::RateUnknown => {
@@ -172,11 +216,18 @@ pub(crate) async fn apply_replicated(tx: &Transaction, item: &CatalogItem) -> Re
 }
 
 fn require_next(number: i32, existing: i32) -> Result<(), Failure> {
-    if number == existing + 1 { Ok(()) } else { Err(out_of_order()) }
+    if number == existing + 1 {
+        Ok(())
+    } else {
+        Err(out_of_order())
+    }
 }
 
 fn out_of_order() -> Failure {
-    Failure::not_executed(Code::UnitUnavailable, "a preceding catalog item has not arrived yet")
+    Failure::not_executed(
+        Code::UnitUnavailable,
+        "a preceding catalog item has not arrived yet",
+    )
 }
 
 async fn require_same_version(
@@ -185,7 +236,10 @@ async fn require_same_version(
     version: i32,
     product: &Product,
 ) -> Result<(), Failure> {
-    let known: Value = tx.query_one(VERSION, &[&code, &version]).await?.try_get("product")?;
+    let known: Value = tx
+        .query_one(VERSION, &[&code, &version])
+        .await?
+        .try_get("product")?;
     if serde_json::from_value::<Product>(known).is_ok_and(|known| known == *product) {
         return Ok(());
     }
@@ -202,14 +256,18 @@ pub(crate) async fn add_version(
 ) -> Result<(), Failure> {
     // General ledger codes do not depend on the branch.
     if principal_code(&booking_entity("any", "any")?, &product_class(code)).is_err() {
-        let detail =
-            format!("product code {code} must start with a general ledger class, such as personal-current");
+        let detail = format!(
+            "product code {code} must start with a general ledger class, such as personal-current"
+        );
         return Err(Failure::rejected(BankCode::ProductInvalid, detail));
     }
     let mut line = product_line(tx, code).await?;
-    line.add(product.clone()).map_err(|error| invalid_product(&error))?;
+    line.add(product.clone())
+        .map_err(|error| invalid_product(&error))?;
     let document = serde_json::to_value(product).map_err(|error| internal_error(&error))?;
-    tx.query(ADD_VERSION, &[&code, &version, &document]).await.map(drop)
+    tx.query(ADD_VERSION, &[&code, &version, &document])
+        .await
+        .map(drop)
 }
 
 /// Validates and adds a launch. Except for the first, it must take effect after `today`.
@@ -221,39 +279,73 @@ pub(crate) async fn add_launch(
     today: Date,
 ) -> Result<(), Failure> {
     let mut line = product_line(tx, code).await?;
-    line.launch(launch.clone(), today).map_err(|error| invalid_product(&error))?;
+    line.launch(launch.clone(), today)
+        .map_err(|error| invalid_product(&error))?;
     if let Some(version) = launch.version {
         require_rates(&line, version, launch.from, &posted_rates(tx).await?)?;
-        if has_conditions(line.version(version).map_err(|error| invalid_product(&error))?) {
+        if has_conditions(
+            line.version(version)
+                .map_err(|error| invalid_product(&error))?,
+        ) {
             tx.query(HAS_CONDITIONS, &[&code]).await?;
         }
     }
     let version = launch.version.map(i32::try_from).transpose();
     let version = version.map_err(|_| Failure::internal("too many versions"))?;
     let audience = audience_json(&launch.audience)?;
-    tx.query(ADD_LAUNCH, &[&code, &number, &version, &launch.from, &audience]).await.map(drop)
+    tx.query(
+        ADD_LAUNCH,
+        &[&code, &number, &version, &launch.from, &audience],
+    )
+    .await
+    .map(drop)
 }
 
 /// Rejects a version that references an unannounced rate, because its accounts could not accrue interest.
-fn require_rates(line: &ProductLine, version: u32, from: Date, rates: &PostedRates) -> Result<(), Failure> {
-    let product = line.version(version).map_err(|error| invalid_product(&error))?;
-    let opening = Opening { on: from, months: None, carried_minor: 0 };
+fn require_rates(
+    line: &ProductLine,
+    version: u32,
+    from: Date,
+    rates: &PostedRates,
+) -> Result<(), Failure> {
+    let product = line
+        .version(version)
+        .map_err(|error| invalid_product(&error))?;
+    let opening = Opening {
+        on: from,
+        months: None,
+        carried_minor: 0,
+    };
     let known = match product.kind.interest() {
         Some(interest) => interest.resolve_rates(rates, opening, from, from).map(drop),
-        None => product.kind.sources().into_iter().try_for_each(|source| source.on(from, rates).map(drop)),
+        None => product
+            .kind
+            .sources()
+            .into_iter()
+            .try_for_each(|source| source.on(from, rates).map(drop)),
     };
     known.map_err(|error| {
-        Failure::rejected(BankCode::RateUnknown, format!("announce the rates first: {error}"))
+        Failure::rejected(
+            BankCode::RateUnknown,
+            format!("announce the rates first: {error}"),
+        )
     })
 }
 
 /// Adds a rate value effective after the open day and all earlier values, so interest already paid stays
 /// correct. The first value may take effect today.
-pub(crate) async fn add_rate(tx: &Transaction, name: &str, from: Date, rate: Rate) -> Result<(), Failure> {
+pub(crate) async fn add_rate(
+    tx: &Transaction,
+    name: &str,
+    from: Date,
+    rate: Rate,
+) -> Result<(), Failure> {
     tx.query(LOCK_CATALOG, &[]).await?;
     let open = open_day(tx).await?;
-    let last =
-        posted_rates(tx).await?.named(name).and_then(|rates| rates.iter().last().map(|since| since.from));
+    let last = posted_rates(tx)
+        .await?
+        .named(name)
+        .and_then(|rates| rates.iter().last().map(|since| since.from));
     let effective = match last {
         Some(last) => last.max(open).tomorrow().map_err(|_| {
             Failure::rejected(
@@ -277,16 +369,22 @@ async fn add_rates(
     history: &[(Date, Rate)],
     open: Date,
 ) -> Result<(), Failure> {
-    let (days, rates): (Vec<Date>, Vec<String>) =
-        history.iter().map(|(from, rate)| (*from, rate.to_string())).unzip();
-    tx.query(ADD_RATES, &[&name, &days, &rates, &open]).await.map(drop)
+    let (days, rates): (Vec<Date>, Vec<String>) = history
+        .iter()
+        .map(|(from, rate)| (*from, rate.to_string()))
+        .unzip();
+    tx.query(ADD_RATES, &[&name, &days, &rates, &open])
+        .await
+        .map(drop)
 }
 
 fn invalid_product(error: &LineError) -> Failure {
     let mut details = vec![error.to_string()];
     if let LineError::Invalid(faults) = error {
         details.extend(
-            faults.iter().map(|fault| format!("{}: {}, {}", fault.field, fault.message, fault.remedy)),
+            faults
+                .iter()
+                .map(|fault| format!("{}: {}, {}", fault.field, fault.message, fault.remedy)),
         );
     }
     Failure::rejected(BankCode::ProductInvalid, details.join("; "))
@@ -306,7 +404,10 @@ pub(crate) async fn receive(tx: &Transaction, message: &Message) -> Result<(), F
 
 /// The full history of a table as a replication item.
 pub(crate) async fn table_item(tx: &Transaction, name: &str) -> Result<CatalogItem, Failure> {
-    Ok(CatalogItem::Table { name: name.to_owned(), history: history(tx, name).await? })
+    Ok(CatalogItem::Table {
+        name: name.to_owned(),
+        history: history(tx, name).await?,
+    })
 }
 
 /// True if the product has limits or transaction fees.

@@ -46,8 +46,15 @@ pub(crate) struct Catalog {
 impl Catalog {
     /// Reads the whole catalog.
     pub(crate) async fn read(tx: &Transaction) -> Result<Self, Failure> {
-        let lines = lines_from_rows(&tx.query(VERSIONS, &[]).await?, &tx.query(LAUNCHES, &[]).await?)?;
-        Ok(Self { lines, rates: posted_rates(tx).await?, tables: Tables::read(tx).await? })
+        let lines = lines_from_rows(
+            &tx.query(VERSIONS, &[]).await?,
+            &tx.query(LAUNCHES, &[]).await?,
+        )?;
+        Ok(Self {
+            lines,
+            rates: posted_rates(tx).await?,
+            tables: Tables::read(tx).await?,
+        })
     }
 
     /// Codes of the products with a fee for `event` in any version.
@@ -56,12 +63,18 @@ impl Catalog {
             let mut fees = line.versions().iter().flat_map(|version| &version.fees);
             fees.any(|fee| fee.event == event)
         };
-        self.lines.values().filter(has).map(ProductLine::code).collect()
+        self.lines
+            .values()
+            .filter(has)
+            .map(ProductLine::code)
+            .collect()
     }
 
     /// All versions and launches of a product.
     pub(crate) fn line(&self, code: &str) -> Result<&ProductLine, Failure> {
-        self.lines.get(code).ok_or_else(|| Failure::internal(format!("product {code} is not in the catalog")))
+        self.lines
+            .get(code)
+            .ok_or_else(|| Failure::internal(format!("product {code} is not in the catalog")))
     }
 }
 
@@ -77,7 +90,10 @@ impl TransactionBody for ReadCatalog {
 
 /// A product's history; it has no versions if the code is unknown.
 pub(crate) async fn product_line(tx: &Transaction, code: &str) -> Result<ProductLine, Failure> {
-    Ok(product_lines(tx, &[code]).await?.remove(code).unwrap_or_else(|| ProductLine::new(code)))
+    Ok(product_lines(tx, &[code])
+        .await?
+        .remove(code)
+        .unwrap_or_else(|| ProductLine::new(code)))
 }
 
 /// The histories of several products, by code.
@@ -85,16 +101,25 @@ pub(crate) async fn product_lines(
     tx: &Transaction,
     codes: &[&str],
 ) -> Result<BTreeMap<String, ProductLine>, Failure> {
-    let calls =
-        [BoundStatement::new(LINE_VERSIONS, &[&codes]), BoundStatement::new(LINE_LAUNCHES, &[&codes])];
+    let calls = [
+        BoundStatement::new(LINE_VERSIONS, &[&codes]),
+        BoundStatement::new(LINE_LAUNCHES, &[&codes]),
+    ];
     let [versions, launches] = tx.batch(&calls).await?;
     lines_from_rows(&versions, &launches)
 }
 
-fn lines_from_rows(versions: &[Row], launches: &[Row]) -> Result<BTreeMap<String, ProductLine>, Failure> {
+fn lines_from_rows(
+    versions: &[Row],
+    launches: &[Row],
+) -> Result<BTreeMap<String, ProductLine>, Failure> {
     let mut documents: BTreeMap<String, (Vec<Value>, Vec<Value>)> = BTreeMap::new();
     for row in versions {
-        documents.entry(row.try_get("code")?).or_default().0.push(row.try_get("product")?);
+        documents
+            .entry(row.try_get("code")?)
+            .or_default()
+            .0
+            .push(row.try_get("product")?);
     }
     for row in launches {
         let launch = json!({
@@ -102,13 +127,19 @@ fn lines_from_rows(versions: &[Row], launches: &[Row]) -> Result<BTreeMap<String
             "from": row.try_get::<_, Date>("first_day")?,
             "audience": row.try_get::<_, Value>("audience")?,
         });
-        documents.entry(row.try_get("code")?).or_default().1.push(launch);
+        documents
+            .entry(row.try_get("code")?)
+            .or_default()
+            .1
+            .push(launch);
     }
     let line = |(code, (versions, launches)): (String, _)| {
-        let document =
-            json!({"code": code, "versions": Value::Array(versions), "launches": Value::Array(launches)});
+        let document = json!({"code": code, "versions": Value::Array(versions), "launches": Value::Array(launches)});
         let line = serde_json::from_value(document);
-        Ok((code, line.map_err(|error| Failure::internal(format!("malformed catalog product: {error}")))?))
+        Ok((
+            code,
+            line.map_err(|error| Failure::internal(format!("malformed catalog product: {error}")))?,
+        ))
     };
     documents.into_iter().map(line).collect()
 }
@@ -119,8 +150,13 @@ pub(crate) async fn posted_rates(tx: &Transaction) -> Result<PostedRates, Failur
     for row in tx.query(RATES, &[]).await? {
         let malformed = || Failure::internal("an announced rate is malformed");
         let from: Date = row.try_get("since")?;
-        let rate = row.try_get::<_, &str>("rate")?.parse().map_err(|_| malformed())?;
-        rates.publish(row.try_get("name")?, from, rate).map_err(|_| malformed())?;
+        let rate = row
+            .try_get::<_, &str>("rate")?
+            .parse()
+            .map_err(|_| malformed())?;
+        rates
+            .publish(row.try_get("name")?, from, rate)
+            .map_err(|_| malformed())?;
     }
     Ok(rates)
 }
@@ -158,21 +194,30 @@ pub(crate) async fn offer(
 ) -> Result<Offer, Failure> {
     let today = open_day(tx).await?;
     let line = product_line(tx, code).await?;
-    let (version, product) = line
-        .on_offer(member, cohort, today)
-        .map_err(|error| Failure::rejected(BankCode::ProductNotOffered, format!("{code}: {error}")))?;
+    let (version, product) = line.on_offer(member, cohort, today).map_err(|error| {
+        Failure::rejected(BankCode::ProductNotOffered, format!("{code}: {error}"))
+    })?;
     if product.currency != currency {
-        let detail = format!("{code} is denominated in {}, not {currency}", product.currency);
+        let detail = format!(
+            "{code} is denominated in {}, not {currency}",
+            product.currency
+        );
         return Err(Failure::rejected(BankCode::CurrencyMismatch, detail));
     }
     let Some(interest) = current_account_terms(product) else {
-        let detail = format!("{code} is not a current account product; open it from a current account");
+        let detail =
+            format!("{code} is not a current account product; open it from a current account");
         return Err(Failure::rejected(BankCode::ProductNotOffered, detail));
     };
     let version = i32::try_from(version).map_err(|_| Failure::internal("too many versions"))?;
     let fee_minor = FeeEvent::Opening.scheduled_fee(&product.fees);
     let fee_minor = fee_minor.map_err(|error| internal_error(&error))?;
-    Ok(Offer { version, compounds: interest.compounds, fee_minor, today })
+    Ok(Offer {
+        version,
+        compounds: interest.compounds,
+        fee_minor,
+        today,
+    })
 }
 
 /// Interest terms, if the product is a current account.
@@ -193,8 +238,9 @@ mod tests {
     #[test]
     fn built_in_products_are_valid() {
         let schema = include_str!("../../migrations/004_catalog.sql");
-        let documents =
-            schema.split('\'').filter(|text| text.trim_start().starts_with('{') && text.contains("\"kind\""));
+        let documents = schema
+            .split('\'')
+            .filter(|text| text.trim_start().starts_with('{') && text.contains("\"kind\""));
         let mut names = Vec::new();
         for document in documents {
             let product: Product = serde_json::from_str(document).unwrap();
@@ -202,15 +248,22 @@ mod tests {
             assert!(current_account_terms(&product).is_some());
             names.push(product.name);
         }
-        assert_eq!(names, ["Personal current deposit", "Corporate current deposit"]);
+        assert_eq!(
+            names,
+            ["Personal current deposit", "Corporate current deposit"]
+        );
     }
 
     #[test]
     fn derives_class_from_code() {
-        assert_eq!(default_product("personal-current", "USD".parse().unwrap()), "personal-current.usd");
-        for (code, expected) in
-            [("personal-current", "personal-current"), ("personal-current.harvest", "personal-current")]
-        {
+        assert_eq!(
+            default_product("personal-current", "USD".parse().unwrap()),
+            "personal-current.usd"
+        );
+        for (code, expected) in [
+            ("personal-current", "personal-current"),
+            ("personal-current.harvest", "personal-current"),
+        ] {
             assert_eq!(product_class(code), ProductClass::new(expected));
         }
     }

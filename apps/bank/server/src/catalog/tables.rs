@@ -24,7 +24,8 @@ const TABLES: &str = "
         FROM (SELECT *, greatest(first_day, received_on + 1) AS since FROM announced_tables) AS known
     ) AS announced
     WHERE superseded_on IS NULL OR since < superseded_on ORDER BY name, since";
-const HISTORY: &str = "SELECT first_day, document FROM announced_tables WHERE name = $1 ORDER BY first_day";
+const HISTORY: &str =
+    "SELECT first_day, document FROM announced_tables WHERE name = $1 ORDER BY first_day";
 /// Skips existing rows.
 const ADD: &str = "
     INSERT INTO announced_tables (name, first_day, document, received_on)
@@ -40,17 +41,24 @@ pub(crate) struct Tables {
 impl Tables {
     pub(crate) async fn read(tx: &Transaction) -> Result<Self, Failure> {
         let rows = tx.query(TABLES, &[]).await?;
-        Ok(Self { risk: dated(&rows, "loan-risk")?, holidays: dated(&rows, "holidays")? })
+        Ok(Self {
+            risk: dated(&rows, "loan-risk")?,
+            holidays: dated(&rows, "holidays")?,
+        })
     }
 
     /// Loan classification and provision rates effective on a day.
     pub(crate) fn risk(&self, day: Date) -> Result<&RiskTables, Failure> {
-        self.risk.at(day).ok_or_else(|| Failure::internal("the loan-risk table is missing"))
+        self.risk
+            .at(day)
+            .ok_or_else(|| Failure::internal("the loan-risk table is missing"))
     }
 
     /// The holiday calendar effective on a day.
     pub(crate) fn holidays(&self, day: Date) -> Result<&BusinessDays, Failure> {
-        self.holidays.at(day).ok_or_else(|| Failure::internal("the holidays table is missing"))
+        self.holidays
+            .at(day)
+            .ok_or_else(|| Failure::internal("the holidays table is missing"))
     }
 }
 
@@ -59,8 +67,12 @@ fn dated<T: DeserializeOwned>(rows: &[Row], name: &str) -> Result<Timeline<T>, F
     let mut values = Vec::new();
     for row in rows {
         if row.try_get::<_, &str>("name")? == name {
-            let value = serde_json::from_value(row.try_get("document")?).map_err(|_| malformed())?;
-            values.push(DatedValue { from: row.try_get("since")?, value });
+            let value =
+                serde_json::from_value(row.try_get("document")?).map_err(|_| malformed())?;
+            values.push(DatedValue {
+                from: row.try_get("since")?,
+                value,
+            });
         }
     }
     Timeline::new(values).map_err(|_| malformed())
@@ -68,10 +80,15 @@ fn dated<T: DeserializeOwned>(rows: &[Row], name: &str) -> Result<Timeline<T>, F
 
 /// Rejects an unknown table name or invalid content.
 pub(crate) fn check(name: &str, table: &Value) -> Result<(), Failure> {
-    let invalid = |error: &dyn std::error::Error| Failure::rejected(Code::RequestInvalid, error.to_string());
+    let invalid =
+        |error: &dyn std::error::Error| Failure::rejected(Code::RequestInvalid, error.to_string());
     let checked = match name {
-        "loan-risk" => RiskTables::deserialize(table).map_err(|error| invalid(&error))?.check(),
-        "holidays" => BusinessDays::deserialize(table).map_err(|error| invalid(&error))?.check(),
+        "loan-risk" => RiskTables::deserialize(table)
+            .map_err(|error| invalid(&error))?
+            .check(),
+        "holidays" => BusinessDays::deserialize(table)
+            .map_err(|error| invalid(&error))?
+            .check(),
         _ => return Err(unknown()),
     };
     checked.map_err(|error| invalid(&error))
@@ -87,11 +104,20 @@ pub(crate) async fn history(tx: &Transaction, name: &str) -> Result<Vec<(Date, V
     for row in tx.query(HISTORY, &[&name]).await? {
         history.push((row.try_get("first_day")?, row.try_get("document")?));
     }
-    if history.is_empty() { Err(unknown()) } else { Ok(history) }
+    if history.is_empty() {
+        Err(unknown())
+    } else {
+        Ok(history)
+    }
 }
 
 /// Adds a version effective after the open day and all earlier versions.
-pub(crate) async fn add(tx: &Transaction, name: &str, from: Date, table: &Value) -> Result<(), Failure> {
+pub(crate) async fn add(
+    tx: &Transaction,
+    name: &str,
+    from: Date,
+    table: &Value,
+) -> Result<(), Failure> {
     check(name, table)?;
     tx.query(LOCK_CATALOG, &[]).await?;
     let open = open_day(tx).await?;
@@ -114,9 +140,16 @@ pub(crate) async fn apply_replicated(
     write(tx, name, history, open_day(tx).await?).await
 }
 
-async fn write(tx: &Transaction, name: &str, tables: &[(Date, Value)], open: Date) -> Result<(), Failure> {
+async fn write(
+    tx: &Transaction,
+    name: &str,
+    tables: &[(Date, Value)],
+    open: Date,
+) -> Result<(), Failure> {
     let (days, documents): (Vec<Date>, Vec<Value>) = tables.iter().cloned().unzip();
-    tx.query(ADD, &[&name, &days, &documents, &open]).await.map(drop)
+    tx.query(ADD, &[&name, &days, &documents, &open])
+        .await
+        .map(drop)
 }
 
 #[cfg(test)]
@@ -127,8 +160,12 @@ mod tests {
 
     /// Extracts the JSON literals of a migration.
     fn documents(schema: &str) -> Vec<Value> {
-        let texts = schema.split('\'').filter(|text| text.starts_with('{') && text.contains(':'));
-        texts.map(|text| serde_json::from_str(text).unwrap()).collect()
+        let texts = schema
+            .split('\'')
+            .filter(|text| text.starts_with('{') && text.contains(':'));
+        texts
+            .map(|text| serde_json::from_str(text).unwrap())
+            .collect()
     }
 
     #[test]
@@ -144,7 +181,10 @@ mod tests {
             ("loan-risk", &falls),
             ("loan-risk", &unknown),
             ("loan-risk", &holidays),
-            ("holidays", &json!({"closed": ["2026-10-01"], "open": ["2026-10-01"]})),
+            (
+                "holidays",
+                &json!({"closed": ["2026-10-01"], "open": ["2026-10-01"]}),
+            ),
             ("holidays", &json!({"closed": ["1 October"]})),
             ("festivals", &holidays),
         ] {

@@ -13,13 +13,24 @@ use futures_util::future::BoxFuture;
 pub trait ClearingSystem: Send + Sync + 'static {
     /// Sends a `pacs.008` or `pacs.002`. After an error the message may still have arrived. A payment is
     /// resent with the same `TxId` until its status is reported, and the receiver must deduplicate it.
-    fn send<'a>(&'a self, unit: &'a UnitId, message: Vec<u8>) -> BoxFuture<'a, Result<(), Unreachable>>;
+    fn send<'a>(
+        &'a self,
+        unit: &'a UnitId,
+        message: Vec<u8>,
+    ) -> BoxFuture<'a, Result<(), Unreachable>>;
 
     /// Returns the unit's next `pacs.002` or `pacs.008`, redelivering it until it is acknowledged.
-    fn receive<'a>(&'a self, unit: &'a UnitId) -> BoxFuture<'a, Result<Option<InboundMessage>, Unreachable>>;
+    fn receive<'a>(
+        &'a self,
+        unit: &'a UnitId,
+    ) -> BoxFuture<'a, Result<Option<InboundMessage>, Unreachable>>;
 
     /// Confirms that a message was processed durably.
-    fn acknowledge<'a>(&'a self, unit: &'a UnitId, number: u64) -> BoxFuture<'a, Result<(), Unreachable>>;
+    fn acknowledge<'a>(
+        &'a self,
+        unit: &'a UnitId,
+        number: u64,
+    ) -> BoxFuture<'a, Result<(), Unreachable>>;
 }
 
 /// A message received from the clearing system.

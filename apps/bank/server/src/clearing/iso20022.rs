@@ -17,7 +17,10 @@ pub(super) const BIC_INSTITUTION_CHARS: usize = 8;
 /// A new message ID and creation time.
 pub(crate) fn message_header() -> GroupHeader {
     // Without hyphens, to fit ISO 20022's 35 characters.
-    GroupHeader { message_id: Uuid::now_v7().simple().to_string(), created: now() }
+    GroupHeader {
+        message_id: Uuid::now_v7().simple().to_string(),
+        created: now(),
+    }
 }
 
 /// Derives a stable UUID (version 8) from strings.
@@ -35,7 +38,12 @@ pub(crate) fn deterministic_id(parts: &[&str]) -> Uuid {
 
 /// A party whose name is truncated to the permitted length.
 pub(crate) fn party(name: &str) -> Party {
-    Party::named(name.trim_start().chars().take(NAME_CHARS_MAX).collect::<String>())
+    Party::named(
+        name.trim_start()
+            .chars()
+            .take(NAME_CHARS_MAX)
+            .collect::<String>(),
+    )
 }
 
 /// Replaces the control characters, such as line breaks, that XML permits in a text.
@@ -45,9 +53,16 @@ pub(crate) fn one_line(text: &str) -> String {
 
 /// The beginning of the remittance information, as a narrative.
 pub(crate) fn narrative(remittance: &Remittance) -> String {
-    let parts: Vec<&str> =
-        remittance.references.iter().chain(&remittance.lines).map(String::as_str).collect();
-    one_line(&parts.join(" ")).chars().take(NARRATIVE_CHARS_MAX).collect()
+    let parts: Vec<&str> = remittance
+        .references
+        .iter()
+        .chain(&remittance.lines)
+        .map(String::as_str)
+        .collect();
+    one_line(&parts.join(" "))
+        .chars()
+        .take(NARRATIVE_CHARS_MAX)
+        .collect()
 }
 
 /// The domestic number of an account. Software that knows only IBANs can send it after `CN` and the check digits.
@@ -70,15 +85,22 @@ pub struct BankIdentity {
 impl BankIdentity {
     /// Whether an agent is this bank, by its clearing code or else its BIC; `None` if it has neither.
     pub(crate) fn is(&self, agent: &Agent) -> Option<bool> {
-        let by_code = agent.clearing.as_ref().map(|it| Some(&it.member) == self.code.as_ref());
+        let by_code = agent
+            .clearing
+            .as_ref()
+            .map(|it| Some(&it.member) == self.code.as_ref());
         let institution = |bic: &String| bic.get(..BIC_INSTITUTION_CHARS).map(str::to_owned);
-        by_code.or_else(|| Some(institution(agent.bic.as_ref()?) == self.bic.as_ref().and_then(institution)))
+        by_code.or_else(|| {
+            Some(institution(agent.bic.as_ref()?) == self.bic.as_ref().and_then(institution))
+        })
     }
 
     /// This bank in its own messages.
     pub(crate) fn agent(&self) -> Option<Agent> {
-        let agent =
-            Agent { bic: self.bic.clone(), ..self.code.as_ref().map(Agent::cnaps).unwrap_or_default() };
+        let agent = Agent {
+            bic: self.bic.clone(),
+            ..self.code.as_ref().map(Agent::cnaps).unwrap_or_default()
+        };
         (!agent.is_anonymous()).then_some(agent)
     }
 }
@@ -94,15 +116,33 @@ mod tests {
 
     #[test]
     fn recognizes_itself_by_code_before_bic() {
-        let bank = BankIdentity { code: Some("402651000017".into()), bic: Some("DUJGCNBD".into()) };
-        let bic = |bic: &str| Agent { bic: Some(bic.into()), ..Agent::default() };
-        let contradictory = Agent { bic: bank.bic.clone(), ..Agent::cnaps("102651000015") };
-        let agents =
-            [bank.agent().unwrap(), bic("DUJGCNBD001"), bic("PCBCCNBJ"), contradictory, Agent::default()];
+        let bank = BankIdentity {
+            code: Some("402651000017".into()),
+            bic: Some("DUJGCNBD".into()),
+        };
+        let bic = |bic: &str| Agent {
+            bic: Some(bic.into()),
+            ..Agent::default()
+        };
+        let contradictory = Agent {
+            bic: bank.bic.clone(),
+            ..Agent::cnaps("102651000015")
+        };
+        let agents = [
+            bank.agent().unwrap(),
+            bic("DUJGCNBD001"),
+            bic("PCBCCNBJ"),
+            contradictory,
+            Agent::default(),
+        ];
         assert_eq!(
             agents.each_ref().map(|agent| bank.is(agent)),
             [Some(true), Some(true), Some(false), Some(false), None]
         );
-        assert!(agents.iter().all(|agent| BankIdentity::default().is(agent) != Some(true)));
+        assert!(
+            agents
+                .iter()
+                .all(|agent| BankIdentity::default().is(agent) != Some(true))
+        );
     }
 }

@@ -35,9 +35,18 @@ impl PaymentIdentity {
         let bank = &transfer.debtor_agent;
         let identity = Self {
             uetr: transfer.uetr.as_deref().map(str::to_ascii_lowercase),
-            transaction_id: transfer.transaction_id.as_ref().map(|id| id.trim().to_owned()),
-            member: bank.clearing.as_ref().map(|clearing| clearing.member.trim().to_ascii_uppercase()),
-            bic: bank.bic.as_ref().map(|bic| bic.chars().take(BIC_INSTITUTION_CHARS).collect()),
+            transaction_id: transfer
+                .transaction_id
+                .as_ref()
+                .map(|id| id.trim().to_owned()),
+            member: bank
+                .clearing
+                .as_ref()
+                .map(|clearing| clearing.member.trim().to_ascii_uppercase()),
+            bic: bank
+                .bic
+                .as_ref()
+                .map(|bic| bic.chars().take(BIC_INSTITUTION_CHARS).collect()),
             lei: bank.lei.clone(),
         };
         (identity.uetr.is_some() || identity.transaction_id.is_some()).then_some(identity)
@@ -45,8 +54,16 @@ impl PaymentIdentity {
 
     /// The identifiers of the debtor's bank, the most specific first. Banks without any share the empty one.
     pub(crate) fn bank_ids(&self) -> Vec<String> {
-        let ids: Vec<_> = [&self.member, &self.bic, &self.lei].into_iter().flatten().cloned().collect();
-        if ids.is_empty() { vec![String::new()] } else { ids }
+        let ids: Vec<_> = [&self.member, &self.bic, &self.lei]
+            .into_iter()
+            .flatten()
+            .cloned()
+            .collect();
+        if ids.is_empty() {
+            vec![String::new()]
+        } else {
+            ids
+        }
     }
 
     /// Compares the references of two deliveries that have the same content.
@@ -55,7 +72,10 @@ impl PaymentIdentity {
         let uetr = agree(|identity| identity.uetr.as_ref());
         let transaction = agree(|identity| identity.transaction_id.as_ref());
 
-        let shares_bank_id = self.bank_ids().iter().any(|id| other.bank_ids().contains(id));
+        let shares_bank_id = self
+            .bank_ids()
+            .iter()
+            .any(|id| other.bank_ids().contains(id));
         let bank_fields = [
             agree(|identity| identity.member.as_ref()),
             agree(|identity| identity.bic.as_ref()),
@@ -67,7 +87,10 @@ impl PaymentIdentity {
         }
 
         let references = [uetr, transaction];
-        match (references.contains(&Some(true)), references.contains(&Some(false))) {
+        match (
+            references.contains(&Some(true)),
+            references.contains(&Some(false)),
+        ) {
             (true, false) => Relation::Same,
             (false, true) => Relation::Distinct,
             _ => Relation::Ambiguous,
@@ -89,9 +112,17 @@ pub(crate) fn content_digest(transfer: &Transfer, creditor_account: &str) -> Uui
         &settled_on,
         &transfer.end_to_end_id,
     ];
-    let remittance = transfer.remittance.references.iter().chain(&transfer.remittance.lines);
+    let remittance = transfer
+        .remittance
+        .references
+        .iter()
+        .chain(&transfer.remittance.lines);
 
-    let parts: Vec<&str> = fields.into_iter().chain(remittance.map(String::as_str)).map(str::trim).collect();
+    let parts: Vec<&str> = fields
+        .into_iter()
+        .chain(remittance.map(String::as_str))
+        .map(str::trim)
+        .collect();
     deterministic_id(&parts)
 }
 
@@ -101,7 +132,12 @@ mod tests {
 
     /// Words that start with u, t, m and b are the UETR, the `TxId`, the member ID and the BIC.
     fn identity(words: &str) -> PaymentIdentity {
-        let word = |initial| words.split(' ').find(|word| word.starts_with(initial)).map(str::to_owned);
+        let word = |initial| {
+            words
+                .split(' ')
+                .find(|word| word.starts_with(initial))
+                .map(str::to_owned)
+        };
         PaymentIdentity {
             uetr: word('u'),
             transaction_id: word('t'),
@@ -126,8 +162,16 @@ mod tests {
             ("t1 m1 u1", "t1 m1 u2", Relation::Ambiguous),
             ("t1 m1 u1", "t2 m2 u1", Relation::Ambiguous),
         ] {
-            assert_eq!(identity(one).relation(&identity(other)), expected, "{one}, {other}");
-            assert_eq!(identity(other).relation(&identity(one)), expected, "{other}, {one}");
+            assert_eq!(
+                identity(one).relation(&identity(other)),
+                expected,
+                "{one}, {other}"
+            );
+            assert_eq!(
+                identity(other).relation(&identity(one)),
+                expected,
+                "{other}, {one}"
+            );
         }
     }
 }

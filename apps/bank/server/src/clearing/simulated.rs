@@ -54,13 +54,19 @@ impl SimulatedClearing {
     }
 
     fn accept(&self, unit: &UnitId, message: &[u8]) -> Result<(), Unreachable> {
-        let failed = |faults: MessageErrors| Unreachable(format!("cannot write the status report: {faults}"));
+        let failed = |faults: MessageErrors| {
+            Unreachable(format!("cannot write the status report: {faults}"))
+        };
         // Status reports need no response.
         let Ok(payments) = pacs008::read(message, DateWindow::on(now_in_china().date())) else {
             return Ok(());
         };
         let mut state = self.state();
-        if state.queues.get(unit).is_some_and(|queue| queue.len() >= QUEUE_MAX) {
+        if state
+            .queues
+            .get(unit)
+            .is_some_and(|queue| queue.len() >= QUEUE_MAX)
+        {
             return Err(Unreachable("the inbound queue is full".into()));
         }
         state.respond(unit, &payments).map_err(failed)
@@ -83,15 +89,24 @@ impl State {
             }
             match to.as_bytes().last() {
                 Some(b'6') => late.push(transfer.clone()),
-                Some(b'7') => [&mut prompt, &mut late].into_iter().for_each(|it| it.push(transfer.clone())),
-                Some(b'8') if self.lost.insert(transfer.transaction_id.clone().unwrap_or_default()) => {}
+                Some(b'7') => [&mut prompt, &mut late]
+                    .into_iter()
+                    .for_each(|it| it.push(transfer.clone())),
+                Some(b'8')
+                    if self
+                        .lost
+                        .insert(transfer.transaction_id.clone().unwrap_or_default()) => {}
                 Some(b'9') => {}
                 _ => prompt.push(transfer.clone()),
             }
         }
         for (after, transfers) in [(Duration::ZERO, prompt), (LATE, late)] {
             if !transfers.is_empty() {
-                let report = Report::to_bank(message_header(), &with_transfers(payments, transfers), outcome);
+                let report = Report::to_bank(
+                    message_header(),
+                    &with_transfers(payments, transfers),
+                    outcome,
+                );
                 self.enqueue(unit, after, report.write_pacs002()?);
             }
         }
@@ -100,8 +115,14 @@ impl State {
 
     fn enqueue(&mut self, unit: &UnitId, after: Duration, message: Vec<u8>) {
         self.last_number += 1;
-        let inbound = InboundMessage { number: self.last_number, message };
-        self.queues.entry(unit.clone()).or_default().push_back((Instant::now() + after, inbound));
+        let inbound = InboundMessage {
+            number: self.last_number,
+            message,
+        };
+        self.queues
+            .entry(unit.clone())
+            .or_default()
+            .push_back((Instant::now() + after, inbound));
     }
 }
 
@@ -150,21 +171,35 @@ fn outcome(transfer: &Transfer) -> Outcome {
 }
 
 impl ClearingSystem for SimulatedClearing {
-    fn send<'a>(&'a self, unit: &'a UnitId, message: Vec<u8>) -> BoxFuture<'a, Result<(), Unreachable>> {
+    fn send<'a>(
+        &'a self,
+        unit: &'a UnitId,
+        message: Vec<u8>,
+    ) -> BoxFuture<'a, Result<(), Unreachable>> {
         async move { self.accept(unit, &message) }.boxed()
     }
 
-    fn receive<'a>(&'a self, unit: &'a UnitId) -> BoxFuture<'a, Result<Option<InboundMessage>, Unreachable>> {
+    fn receive<'a>(
+        &'a self,
+        unit: &'a UnitId,
+    ) -> BoxFuture<'a, Result<Option<InboundMessage>, Unreachable>> {
         async move {
             let state = self.state();
             let due = |(due, _): &&(Instant, InboundMessage)| *due <= Instant::now();
-            let inbound = state.queues.get(unit).and_then(|queue| queue.iter().find(due));
+            let inbound = state
+                .queues
+                .get(unit)
+                .and_then(|queue| queue.iter().find(due));
             Ok(inbound.map(|(_, inbound)| inbound.clone()))
         }
         .boxed()
     }
 
-    fn acknowledge<'a>(&'a self, unit: &'a UnitId, number: u64) -> BoxFuture<'a, Result<(), Unreachable>> {
+    fn acknowledge<'a>(
+        &'a self,
+        unit: &'a UnitId,
+        number: u64,
+    ) -> BoxFuture<'a, Result<(), Unreachable>> {
         async move {
             if let Some(queue) = self.state().queues.get_mut(unit) {
                 queue.retain(|(_, inbound)| inbound.number != number);

@@ -53,12 +53,19 @@ struct Audit {
 impl Audit {
     fn of(extract: AuditExtract) -> Self {
         let AuditExtract { input, skipped, .. } = extract;
-        Self { closed_through: input.closed_through, skipped, report: audit(&input) }
+        Self {
+            closed_through: input.closed_through,
+            skipped,
+            report: audit(&input),
+        }
     }
 
     fn print(&self, unit: &str) -> std::io::Result<()> {
         let mut out = std::io::stdout().lock();
-        let (counts, findings) = (self.report.coverage, self.report.counts.values().sum::<u64>());
+        let (counts, findings) = (
+            self.report.coverage,
+            self.report.counts.values().sum::<u64>(),
+        );
         writeln!(
             out,
             "{unit}: {findings} findings; closed through {}; {} entries, {} balances, {} lines of the general ledger; \
@@ -72,9 +79,15 @@ impl Audit {
             counts.loans
         )?;
         for (product, accounts) in &self.skipped {
-            writeln!(out, "{unit}: interest of {accounts} accounts of {product} was not recomputed")?;
+            writeln!(
+                out,
+                "{unit}: interest of {accounts} accounts of {product} was not recomputed"
+            )?;
         }
-        self.report.findings.iter().try_for_each(|finding| writeln!(out, "{unit}: {finding}"))
+        self.report
+            .findings
+            .iter()
+            .try_for_each(|finding| writeln!(out, "{unit}: {finding}"))
     }
 }
 
@@ -84,13 +97,24 @@ pub(crate) async fn run(args: Args) -> Result<(), Box<dyn Error>> {
     }
     let (mut primaries, mut audits, mut errors) = (Vec::new(), BTreeMap::new(), Vec::new());
     for ((units, secret), identity) in args.units.into_iter().zip(args.secret).zip(args.identity) {
-        match (LocalUnits { units, secret, identity }).units().await {
+        match (LocalUnits {
+            units,
+            secret,
+            identity,
+        })
+        .units()
+        .await
+        {
             Ok(found) => primaries.extend(found),
             Err(error) => errors.push(error.to_string()),
         }
     }
     for family in AuditExtract::families(primaries).await? {
-        let name = family.iter().map(|unit| unit.unit().name().as_str()).collect::<Vec<_>>().join("+");
+        let name = family
+            .iter()
+            .map(|unit| unit.unit().name().as_str())
+            .collect::<Vec<_>>()
+            .join("+");
         match AuditExtract::read(&family).await {
             Ok(extract) => drop(audits.insert(name, Audit::of(extract))),
             Err(error) => errors.push(format!("{name}: {error}")),
@@ -99,9 +123,15 @@ pub(crate) async fn run(args: Args) -> Result<(), Box<dyn Error>> {
     if args.output == Format::Json {
         writeln!(std::io::stdout(), "{}", serde_json::to_string(&audits)?)?;
     } else {
-        audits.iter().try_for_each(|(unit, audit)| audit.print(unit))?;
+        audits
+            .iter()
+            .try_for_each(|(unit, audit)| audit.print(unit))?;
     }
     let failed = audits.iter().filter(|(_, audit)| !audit.report.is_clean());
     errors.extend(failed.map(|(unit, _)| format!("the audit of {unit} found discrepancies")));
-    if errors.is_empty() { Ok(()) } else { Err(errors.join("; ").into()) }
+    if errors.is_empty() {
+        Ok(())
+    } else {
+        Err(errors.join("; ").into())
+    }
 }

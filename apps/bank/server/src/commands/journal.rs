@@ -50,7 +50,11 @@ pub(crate) struct VerifyArgs {
 pub(crate) async fn run(command: Command) -> Result<(), Box<dyn Error>> {
     match command {
         Command::Export(home) => export(&home.units().await?).await,
-        Command::Verify(VerifyArgs { file: Some(file), checkpoint, .. }) => verify_file(&file, &checkpoint),
+        Command::Verify(VerifyArgs {
+            file: Some(file),
+            checkpoint,
+            ..
+        }) => verify_file(&file, &checkpoint),
         Command::Verify(VerifyArgs {
             units: Some(units),
             secret: Some(secret),
@@ -58,7 +62,11 @@ pub(crate) async fn run(command: Command) -> Result<(), Box<dyn Error>> {
             checkpoint,
             ..
         }) => {
-            let home = LocalUnits { units, secret, identity };
+            let home = LocalUnits {
+                units,
+                secret,
+                identity,
+            };
             let mut errors = Vec::new();
             for unit in home.units().await? {
                 let name = unit.unit().name().to_string();
@@ -68,7 +76,11 @@ pub(crate) async fn run(command: Command) -> Result<(), Box<dyn Error>> {
                     Err(error) => errors.push(format!("{name}: {error}")),
                 }
             }
-            if errors.is_empty() { Ok(()) } else { Err(errors.join("; ").into()) }
+            if errors.is_empty() {
+                Ok(())
+            } else {
+                Err(errors.join("; ").into())
+            }
         }
         Command::Verify(_) => Err("specify --file, or --units with --secret and --identity".into()),
     }
@@ -96,7 +108,9 @@ async fn verify_unit(
     loop {
         let lines = journal_lines(unit, verifier.last_number()).await?;
         if lines.is_empty() {
-            return Ok(verifier.finish()?.map(|(checkpoint, intact)| (checkpoint, intact.unproven)));
+            return Ok(verifier
+                .finish()?
+                .map(|(checkpoint, intact)| (checkpoint, intact.unproven)));
         }
         verifier.verify_next(lines)?;
     }
@@ -104,11 +118,15 @@ async fn verify_unit(
 
 /// Verifies the consecutive journals of an export.
 fn verify_file(file: &Path, checkpoints: &[(String, Checkpoint)]) -> Result<(), Box<dyn Error>> {
-    let begin = |journal: &str| JournalVerifier::new(Some(journal.to_owned()), checkpoints.to_vec());
+    let begin =
+        |journal: &str| JournalVerifier::new(Some(journal.to_owned()), checkpoints.to_vec());
     let mut seen: Vec<String> = Vec::new();
     let mut verifier = None;
     let mut chunk: Vec<JournalLine> = Vec::with_capacity(CHUNK_SIZE);
-    for (at, line) in BufReader::new(std::fs::File::open(file)?).lines().enumerate() {
+    for (at, line) in BufReader::new(std::fs::File::open(file)?)
+        .lines()
+        .enumerate()
+    {
         let line: JournalLine = serde_json::from_str(&line?)
             .map_err(|error| format!("{}:{}: malformed record: {error}", file.display(), at + 1))?;
         let is_next = seen.last().is_none_or(|journal| journal != line.journal());
@@ -122,8 +140,13 @@ fn verify_file(file: &Path, checkpoints: &[(String, Checkpoint)]) -> Result<(), 
         chunk.push(line);
     }
     finish(&mut verifier, chunk, true)?;
-    match checkpoints.iter().find(|(journal, _)| !seen.contains(journal)) {
-        Some((journal, _)) => Err(format!("{}: journal {journal} is missing", file.display()).into()),
+    match checkpoints
+        .iter()
+        .find(|(journal, _)| !seen.contains(journal))
+    {
+        Some((journal, _)) => {
+            Err(format!("{}: journal {journal} is missing", file.display()).into())
+        }
         None => Ok(()),
     }
 }
@@ -134,12 +157,24 @@ fn finish(
     chunk: Vec<JournalLine>,
     last: bool,
 ) -> Result<(), Box<dyn Error>> {
-    let Some(mut current) = verifier.take() else { return Ok(()) };
-    let name = chunk.first().map(|line| line.journal().to_owned()).unwrap_or_default();
-    current.verify_next(chunk).map_err(|error| format!("journal {name}: {error}"))?;
+    let Some(mut current) = verifier.take() else {
+        return Ok(());
+    };
+    let name = chunk
+        .first()
+        .map(|line| line.journal().to_owned())
+        .unwrap_or_default();
+    current
+        .verify_next(chunk)
+        .map_err(|error| format!("journal {name}: {error}"))?;
     if last {
-        let summary = current.finish().map_err(|error| format!("journal {name}: {error}"))?;
-        print_summary(&name, summary.map(|(checkpoint, intact)| (checkpoint, intact.unproven)))?;
+        let summary = current
+            .finish()
+            .map_err(|error| format!("journal {name}: {error}"))?;
+        print_summary(
+            &name,
+            summary.map(|(checkpoint, intact)| (checkpoint, intact.unproven)),
+        )?;
     } else {
         *verifier = Some(current);
     }

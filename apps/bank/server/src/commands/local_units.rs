@@ -21,7 +21,12 @@ pub(crate) struct LocalUnits {
 
 impl LocalUnits {
     pub(crate) async fn units(&self) -> Result<Vec<UnitContext>, Box<dyn std::error::Error>> {
-        let homes = local_primaries(&Bank::default(), &self.units, &self.secret, &self.identity).await?;
-        if homes.is_empty() { Err("no unit has its home in this data center".into()) } else { Ok(homes) }
+        let homes =
+            local_primaries(&Bank::default(), &self.units, &self.secret, &self.identity).await?;
+        if homes.is_empty() {
+            Err("no unit has its home in this data center".into())
+        } else {
+            Ok(homes)
+        }
     }
 }

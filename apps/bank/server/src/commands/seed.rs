@@ -29,7 +29,8 @@ pub(crate) async fn run(args: SeedArgs) -> Result<(), Box<dyn std::error::Error>
         let (mut opened, mut last_log, mut written) = (0, Instant::now(), Ok(()));
         let count = |numbers: &[AccountNumber]| {
             for number in numbers {
-                written = std::mem::replace(&mut written, Ok(())).and_then(|()| writeln!(out, "{number}"));
+                written = std::mem::replace(&mut written, Ok(()))
+                    .and_then(|()| writeln!(out, "{number}"));
             }
             opened += numbers.len();
             if last_log.elapsed() >= PROGRESS {

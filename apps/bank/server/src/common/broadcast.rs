@@ -15,7 +15,9 @@ impl PeerUnits {
     pub(crate) fn of(context: &UnitContext) -> Self {
         let mut slots = context.units().slots();
         slots.remove(context.unit().name());
-        let numbers = slots.into_values().filter_map(|slot| AccountNumber::new(slot, 0));
+        let numbers = slots
+            .into_values()
+            .filter_map(|slot| AccountNumber::new(slot, 0));
         Self(numbers.map(|number| number.to_string()).collect())
     }
 

@@ -33,7 +33,9 @@ pub(crate) async fn write(tx: &Transaction, day: &UnitDay) -> Result<(), Failure
 
 /// Stores the row after a cut-off.
 pub(crate) async fn write_open(tx: &Transaction, day: &UnitDay) -> Result<(), Failure> {
-    tx.query(WRITE_OPEN, &[&closing(day)?, &day.open()]).await.map(drop)
+    tx.query(WRITE_OPEN, &[&closing(day)?, &day.open()])
+        .await
+        .map(drop)
 }
 
 fn from_row(row: &Row) -> Result<UnitDay, Failure> {
@@ -45,7 +47,10 @@ fn from_row(row: &Row) -> Result<UnitDay, Failure> {
 
 fn closing(day: &UnitDay) -> Result<Option<Value>, Failure> {
     let record = serde_json::to_value(day).map_err(|error| internal_error(&error))?;
-    Ok(record.get("closing").filter(|closing| !closing.is_null()).cloned())
+    Ok(record
+        .get("closing")
+        .filter(|closing| !closing.is_null())
+        .cloned())
 }
 
 /// Returns the open business day and holds it open until the transaction ends.

@@ -25,9 +25,11 @@ pub(crate) const CENTRE: &str = "0000";
 
 /// The chart of accounts and posting rules, validated on first use.
 pub(crate) fn accounting_rules() -> Result<PostingRules<'static>, Failure> {
-    let (chart, mapping) = TABLES
-        .as_ref()
-        .map_err(|error| Failure::internal(format!("invalid chart of accounts or posting rules: {error}")))?;
+    let (chart, mapping) = TABLES.as_ref().map_err(|error| {
+        Failure::internal(format!(
+            "invalid chart of accounts or posting rules: {error}"
+        ))
+    })?;
     Ok(PostingRules { chart, mapping })
 }
 
@@ -35,7 +37,10 @@ pub(crate) fn accounting_rules() -> Result<PostingRules<'static>, Failure> {
 pub(crate) fn booking_entity(member: &str, branch: &str) -> Result<BookingEntity, Failure> {
     let malformed = |_| Failure::internal("an account has a malformed member or branch");
     let member = MemberId::new(member).map_err(malformed)?;
-    Ok(BookingEntity { member, branch: BranchId::new(branch).map_err(malformed)? })
+    Ok(BookingEntity {
+        member,
+        branch: BranchId::new(branch).map_err(malformed)?,
+    })
 }
 
 /// The GL code that carries the balances of a product class.
@@ -43,7 +48,13 @@ pub(crate) fn principal_code(place: &BookingEntity, class: &ProductClass) -> Res
     // A cash deposit of any amount credits that code.
     let [_, credit] = accounting_rules()?
         .mapping
-        .entries(Event::CashDeposit, place, class, None, Money::new(1, Currency::CNY))
+        .entries(
+            Event::CashDeposit,
+            place,
+            class,
+            None,
+            Money::new(1, Currency::CNY),
+        )
         .map_err(|error| internal_error(&error))?;
     Ok(credit.code)
 }
@@ -71,16 +82,25 @@ pub(crate) fn gl_key(place: &BookingEntity, code: Code) -> String {
 /// The settlement centre for branches and members.
 pub(crate) fn centre() -> Result<&'static Centre, Failure> {
     static CACHE: LazyLock<Option<Centre>> = LazyLock::new(|| {
-        Some(Centre { member: MemberId::new(CENTRE).ok()?, desk: BranchId::new(CENTRE).ok()? })
+        Some(Centre {
+            member: MemberId::new(CENTRE).ok()?,
+            desk: BranchId::new(CENTRE).ok()?,
+        })
     });
-    CACHE.as_ref().ok_or_else(|| Failure::internal("the centre has a malformed name"))
+    CACHE
+        .as_ref()
+        .ok_or_else(|| Failure::internal("the centre has a malformed name"))
 }
 
 /// Maps an account's `member/branch/product` to its GL key, which never changes.
 pub(crate) fn account_gl_key(location: &str) -> Result<Arc<str>, Failure> {
     // Bounded by the number of products times branches.
     static CACHE: RwLock<BTreeMap<String, Arc<str>>> = RwLock::new(BTreeMap::new());
-    if let Some(key) = CACHE.read().unwrap_or_else(PoisonError::into_inner).get(location) {
+    if let Some(key) = CACHE
+        .read()
+        .unwrap_or_else(PoisonError::into_inner)
+        .get(location)
+    {
         return Ok(Arc::clone(key));
     }
     let malformed = || Failure::internal(format!("malformed member/branch/product {location:?}"));
@@ -88,7 +108,10 @@ pub(crate) fn account_gl_key(location: &str) -> Result<Arc<str>, Failure> {
     let mut next = || parts.next().ok_or_else(malformed);
     let (place, class) = (booking_entity(next()?, next()?)?, product_class(next()?));
     let key: Arc<str> = gl_key(&place, principal_code(&place, &class)?).into();
-    CACHE.write().unwrap_or_else(PoisonError::into_inner).insert(location.to_owned(), Arc::clone(&key));
+    CACHE
+        .write()
+        .unwrap_or_else(PoisonError::into_inner)
+        .insert(location.to_owned(), Arc::clone(&key));
     Ok(key)
 }
 
@@ -102,15 +125,23 @@ pub(crate) fn internal_gl_key(name: &str, customer: Option<&str>) -> Option<Stri
     } else {
         centre().ok()?.entity()
     };
-    Some(gl_key(&place, accounting_rules().ok()?.chart.for_purpose(purpose)))
+    Some(gl_key(
+        &place,
+        accounting_rules().ok()?.chart.for_purpose(purpose),
+    ))
 }
 
 /// Splits a GL key into branch and code.
 pub(crate) fn parse_gl_key(key: &str) -> Result<(BookingEntity, Code), Failure> {
     let malformed = || Failure::internal(format!("malformed general ledger key {key:?}"));
     let parts: Vec<&str> = key.split('/').collect();
-    let [member, branch, code] = parts[..] else { return Err(malformed()) };
-    Ok((booking_entity(member, branch)?, Code::parse(code).map_err(|_| malformed())?))
+    let [member, branch, code] = parts[..] else {
+        return Err(malformed());
+    };
+    Ok((
+        booking_entity(member, branch)?,
+        Code::parse(code).map_err(|_| malformed())?,
+    ))
 }
 
 #[cfg(test)]
@@ -121,7 +152,11 @@ mod tests {
     fn parses_gl_keys() {
         let (place, code) = parse_gl_key("a/x/201101").unwrap();
         assert_eq!(
-            (place.member.as_str(), place.branch.as_str(), code.to_string()),
+            (
+                place.member.as_str(),
+                place.branch.as_str(),
+                code.to_string()
+            ),
             ("a", "x", "201101".into())
         );
         for malformed in ["", "a/x", "a/x/20110", "a/x/201101/1", "A/x/201101"] {

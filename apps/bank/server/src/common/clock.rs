@@ -13,5 +13,6 @@ pub(crate) fn now_in_china() -> DateTime {
 }
 
 pub(crate) fn in_china(at: Timestamp) -> DateTime {
-    at.to_zoned(TimeZone::fixed(Offset::constant(UTC_OFFSET_HOURS))).datetime()
+    at.to_zoned(TimeZone::fixed(Offset::constant(UTC_OFFSET_HOURS)))
+        .datetime()
 }

@@ -17,15 +17,24 @@ pub(crate) fn internal_error(error: &dyn std::error::Error) -> Failure {
 
 /// The retryable failure after losing a race with another transaction.
 pub(crate) fn concurrent_update() -> Failure {
-    Failure::not_executed(Code::Overloaded, "another transaction updated the same end-of-day rows")
+    Failure::not_executed(
+        Code::Overloaded,
+        "another transaction updated the same end-of-day rows",
+    )
 }
 
 pub(crate) fn account_not_found(account: AccountNumber) -> Failure {
-    Failure::rejected(BankCode::AccountNotFound, format!("account {account} was not found"))
+    Failure::rejected(
+        BankCode::AccountNotFound,
+        format!("account {account} was not found"),
+    )
 }
 
 pub(crate) fn customer_not_found(customer: &str) -> Failure {
-    Failure::rejected(BankCode::CustomerNotFound, format!("customer {customer} was not found"))
+    Failure::rejected(
+        BankCode::CustomerNotFound,
+        format!("customer {customer} was not found"),
+    )
 }
 
 pub(crate) fn forbidden(error: impl std::fmt::Display) -> Failure {

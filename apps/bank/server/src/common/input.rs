@@ -39,7 +39,10 @@ impl Amount {
     /// Validates the currency and range.
     pub(crate) fn check(&self) -> Result<Money, Problem> {
         let currency = currency(&self.currency)?;
-        let minor = self.minor.as_i64().filter(|minor| (1..=AMOUNT_MINOR_MAX).contains(minor));
+        let minor = self
+            .minor
+            .as_i64()
+            .filter(|minor| (1..=AMOUNT_MINOR_MAX).contains(minor));
         let detail = "the amount must be an integer from 1 to 10^15 minor units";
         minor
             .map(|minor| Money::new(minor, currency))
@@ -48,7 +51,8 @@ impl Amount {
 }
 
 pub(crate) fn currency(code: &str) -> Result<Currency, Problem> {
-    code.parse().map_err(|error: MoneyError| Problem::new(BankCode::CurrencyUnknown, error.to_string()))
+    code.parse()
+        .map_err(|error: MoneyError| Problem::new(BankCode::CurrencyUnknown, error.to_string()))
 }
 
 /// Validates an overdraft limit, which is zero or negative.
@@ -56,15 +60,19 @@ pub(crate) fn limit(minor: i64) -> Result<i64, Problem> {
     if (-BALANCE_MINOR_MAX..=0).contains(&minor) {
         return Ok(minor);
     }
-    Err(Problem::new(BankCode::AmountInvalid, "limit_minor must be between -10^18 and 0"))
+    Err(Problem::new(
+        BankCode::AmountInvalid,
+        "limit_minor must be between -10^18 and 0",
+    ))
 }
 
 /// Parses the account number in a path or in a message's destination, where the gateway has resolved a legacy number.
 /// A number from anywhere else goes through `AccountResolver`.
 pub(crate) fn resolved_account(text: &str) -> Result<AccountNumber, Problem> {
-    text.parse().map_err(|error: dujiang_bank_domain::AccountNumberError| {
-        Problem::new(BankCode::AccountNumberInvalid, error.to_string())
-    })
+    text.parse()
+        .map_err(|error: dujiang_bank_domain::AccountNumberError| {
+            Problem::new(BankCode::AccountNumberInvalid, error.to_string())
+        })
 }
 
 /// Validates an account or card number of a legacy system. Its length distinguishes it from the bank's own.
@@ -72,7 +80,10 @@ pub(crate) fn legacy_number(text: &str) -> Result<&str, Problem> {
     if dujiang_api::import::is_alias(text, 18) {
         return Ok(text);
     }
-    Err(Problem::new(BankCode::AccountNumberInvalid, "a legacy number has 6 to 32 digits, and not 18"))
+    Err(Problem::new(
+        BankCode::AccountNumberInvalid,
+        "a legacy number has 6 to 32 digits, and not 18",
+    ))
 }
 
 /// The unit that a request was routed to, without access to its data.
@@ -111,25 +122,37 @@ pub(crate) fn routed_customer(routing: &Routing, text: &str) -> Result<Slot, Fai
 /// Validates a customer or officer number.
 pub(crate) fn customer_number(text: &str) -> Result<(), Problem> {
     let is_valid = (1..=CUSTOMER_LEN_MAX).contains(&text.len())
-        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
     if is_valid {
         return Ok(());
     }
-    let detail =
-        format!("a customer or officer number must have 1 to {CUSTOMER_LEN_MAX} of A-Z, a-z, 0-9 and '-'");
+    let detail = format!(
+        "a customer or officer number must have 1 to {CUSTOMER_LEN_MAX} of A-Z, a-z, 0-9 and '-'"
+    );
     Err(Problem::new(Code::RequestInvalid, detail))
 }
 
 pub(crate) fn posting(text: &str) -> Result<uuid::Uuid, Failure> {
     // Accept only the canonical form, so that a posting has one URL.
-    let parsed = uuid::Uuid::try_parse(text).ok().filter(|id| id.to_string() == text);
-    parsed
-        .ok_or_else(|| Failure::rejected(BankCode::PostingNotFound, "a posting ID must be a lowercase UUID"))
+    let parsed = uuid::Uuid::try_parse(text)
+        .ok()
+        .filter(|id| id.to_string() == text);
+    parsed.ok_or_else(|| {
+        Failure::rejected(
+            BankCode::PostingNotFound,
+            "a posting ID must be a lowercase UUID",
+        )
+    })
 }
 
 /// Parses a date in the form YYYY-MM-DD.
 pub(crate) fn day(text: &str) -> Result<Date, Problem> {
-    let day = text.parse::<Date>().ok().filter(|day| day.to_string() == text);
+    let day = text
+        .parse::<Date>()
+        .ok()
+        .filter(|day| day.to_string() == text);
     day.ok_or_else(|| Problem::new(Code::RequestInvalid, "a date must have the form YYYY-MM-DD"))
 }
 
@@ -138,7 +161,10 @@ pub(crate) fn plausible_date(day: Date) -> Result<Date, Problem> {
     if day.year() >= 1800 {
         Ok(day)
     } else {
-        Err(Problem::new(Code::RequestInvalid, format!("{day} is before 1800; check the year")))
+        Err(Problem::new(
+            Code::RequestInvalid,
+            format!("{day} is before 1800; check the year"),
+        ))
     }
 }
 
@@ -151,10 +177,16 @@ pub(crate) fn name(text: &str) -> Result<&str, Problem> {
 
 /// A product's code: up to 65 of a-z, 0-9, '-' and '.'.
 pub(crate) fn product(code: &str) -> Result<&str, Problem> {
-    if code.len() <= 65 && !code.is_empty() && code.bytes().all(|byte| name_byte(byte) || byte == b'.') {
+    if code.len() <= 65
+        && !code.is_empty()
+        && code.bytes().all(|byte| name_byte(byte) || byte == b'.')
+    {
         return Ok(code);
     }
-    Err(Problem::new(Code::RequestInvalid, "a product code must have 1 to 65 of a-z, 0-9, '-' and '.'"))
+    Err(Problem::new(
+        Code::RequestInvalid,
+        "a product code must have 1 to 65 of a-z, 0-9, '-' and '.'",
+    ))
 }
 
 /// Validates a cohort name, which may be empty.
@@ -162,7 +194,10 @@ pub(crate) fn cohort(name: &str) -> Result<&str, Problem> {
     if name.len() <= 32 && name.bytes().all(name_byte) {
         return Ok(name);
     }
-    Err(Problem::new(Code::RequestInvalid, "a cohort must have at most 32 of a-z, 0-9 and '-'"))
+    Err(Problem::new(
+        Code::RequestInvalid,
+        "a cohort must have at most 32 of a-z, 0-9 and '-'",
+    ))
 }
 
 fn name_byte(byte: u8) -> bool {
@@ -190,15 +225,28 @@ mod tests {
 
     fn check(json: &str) -> Result<i64, BankCode> {
         let amount: Amount = serde_json::from_str(json).unwrap();
-        amount.check().map(|money| money.minor).map_err(|problem| BankCode::parse(&problem.code).unwrap())
+        amount
+            .check()
+            .map(|money| money.minor)
+            .map_err(|problem| BankCode::parse(&problem.code).unwrap())
     }
 
     #[test]
     fn validates_amounts() {
         assert_eq!(check(r#"{"minor": 1, "currency": "CNY"}"#), Ok(1));
-        assert_eq!(check(r#"{"minor": 1000000000000000, "currency": "JPY"}"#), Ok(AMOUNT_MINOR_MAX));
-        let bad =
-            ["0", "-1", "1.5", "1e3", "1000000000000001", "9223372036854775808", "99999999999999999999"];
+        assert_eq!(
+            check(r#"{"minor": 1000000000000000, "currency": "JPY"}"#),
+            Ok(AMOUNT_MINOR_MAX)
+        );
+        let bad = [
+            "0",
+            "-1",
+            "1.5",
+            "1e3",
+            "1000000000000001",
+            "9223372036854775808",
+            "99999999999999999999",
+        ];
         for minor in bad {
             let json = format!(r#"{{"minor": {minor}, "currency": "CNY"}}"#);
             assert_eq!(check(&json), Err(BankCode::AmountInvalid), "{minor}");

@@ -31,7 +31,10 @@ pub(crate) struct AccountResolver<'a> {
 
 impl<'a> AccountResolver<'a> {
     pub(crate) fn new(unit: &'a UnitContext, legacy_lengths: &'a [usize]) -> Self {
-        Self { unit, legacy_lengths }
+        Self {
+            unit,
+            legacy_lengths,
+        }
     }
 
     /// Validates a number without a lookup. That suffices for the payee of a transfer, whose message a gateway routes.
@@ -72,7 +75,10 @@ impl<'a> AccountResolver<'a> {
     }
 
     /// Resolves the numbers of a file or batch. A rejection concerns only its own number.
-    pub(crate) async fn resolve_all(self, numbers: BTreeSet<&str>) -> Result<ResolvedAccounts, Failure> {
+    pub(crate) async fn resolve_all(
+        self,
+        numbers: BTreeSet<&str>,
+    ) -> Result<ResolvedAccounts, Failure> {
         let numbers = Vec::from_iter(numbers);
         let mut resolved = HashMap::with_capacity(numbers.len());
 
@@ -95,7 +101,8 @@ pub(crate) struct ResolvedAccounts(HashMap<String, Result<AccountNumber, Problem
 
 impl ResolvedAccounts {
     pub(crate) fn get(&self, number: &str) -> Result<AccountNumber, Problem> {
-        let omitted = || Err(Failure::internal("an account number was not resolved").into_problem());
+        let omitted =
+            || Err(Failure::internal("an account number was not resolved").into_problem());
         self.0.get(number).cloned().unwrap_or_else(omitted)
     }
 }

@@ -48,7 +48,8 @@ pub(crate) fn currency_of(row: &Row) -> Result<Currency, Failure> {
 
 /// Parses a stored account number.
 pub(crate) fn parse_account_number(text: &str) -> Result<AccountNumber, Failure> {
-    text.parse().map_err(|_| Failure::internal("a row has a malformed account number"))
+    text.parse()
+        .map_err(|_| Failure::internal("a row has a malformed account number"))
 }
 
 pub(crate) fn created_at(row: &Row) -> Result<Timestamp, Failure> {
@@ -59,7 +60,9 @@ pub(crate) fn created_at(row: &Row) -> Result<Timestamp, Failure> {
 pub(crate) fn enum_to_text(value: &impl Serialize) -> Result<String, Failure> {
     match serde_json::to_value(value) {
         Ok(serde_json::Value::String(name)) => Ok(name),
-        _ => Err(Failure::internal("an enum variant did not serialize to a string")),
+        _ => Err(Failure::internal(
+            "an enum variant did not serialize to a string",
+        )),
     }
 }
 

@@ -34,14 +34,27 @@ pub(crate) async fn wait_for_cleanup(unit: &UnitContext) {
 
 /// Passes a broadcast on to the units that its sender did not know. Applying one twice has no effect.
 pub(crate) async fn forward_broadcast(tx: &Transaction, message: &Message) -> Result<(), Failure> {
-    let Some(sent) = message.id.get_timestamp() else { return Ok(()) };
-    for row in tx.query(NEW_UNITS, &[&sent.to_unix().0.cast_signed()]).await? {
-        let slot = u16::try_from(row.try_get::<_, i32>("slot")?).ok().and_then(Slot::new);
+    let Some(sent) = message.id.get_timestamp() else {
+        return Ok(());
+    };
+    for row in tx
+        .query(NEW_UNITS, &[&sent.to_unix().0.cast_signed()])
+        .await?
+    {
+        let slot = u16::try_from(row.try_get::<_, i32>("slot")?)
+            .ok()
+            .and_then(Slot::new);
         let to = slot
             .and_then(|slot| AccountNumber::new(slot, 0))
             .ok_or_else(|| Failure::internal("a split has no slots"))?;
         // The same time of sending lets the receiver pass it on in turn.
-        tx.send(Uuid::new_v7(sent), &to.to_string(), &message.kind, &message.payload).await?;
+        tx.send(
+            Uuid::new_v7(sent),
+            &to.to_string(),
+            &message.kind,
+            &message.payload,
+        )
+        .await?;
     }
     Ok(())
 }

@@ -25,7 +25,10 @@ pub(crate) async fn after_barrier<W: TransactionBody>(
     unit: &UnitContext,
     work: &W,
 ) -> Result<Option<W::Output>, Failure> {
-    let work = AfterBarrier { xid: unit.write(&CurrentXid).await?, work };
+    let work = AfterBarrier {
+        xid: unit.write(&CurrentXid).await?,
+        work,
+    };
     let deadline = Instant::now() + WAIT_MAX;
     loop {
         let output = unit.write(&work).await?;
@@ -55,6 +58,10 @@ impl<W: TransactionBody> TransactionBody for AfterBarrier<'_, W> {
     type Output = Option<W::Output>;
     async fn run(&self, tx: &Transaction) -> Result<Self::Output, Failure> {
         let row = tx.query_one(ENDED, &[&self.xid]).await?;
-        if row.try_get("ended")? { self.work.run(tx).await.map(Some) } else { Ok(None) }
+        if row.try_get("ended")? {
+            self.work.run(tx).await.map(Some)
+        } else {
+            Ok(None)
+        }
     }
 }

@@ -4,8 +4,8 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use dujiang_bank_domain::{AccountNumber, Money};
 use dujiang_sdk::{
-    Batch, BatchPlan, BoundStatement, Failure, FencedConnection, IdempotencyRecords, Outbox, Transaction,
-    conflict_key,
+    Batch, BatchPlan, BoundStatement, Failure, FencedConnection, IdempotencyRecords, Outbox,
+    Transaction, conflict_key,
 };
 use tokio_postgres::Row;
 use uuid::Uuid;
@@ -24,7 +24,8 @@ use crate::policy::principal::{Mode, Principal};
 /// Entries per instruction, without fees.
 const ENTRIES_MAX: usize = 2;
 
-const EXISTING: &str = "SELECT account FROM accounts WHERE account = ANY(ARRAY(SELECT unnest($1::text[])))";
+const EXISTING: &str =
+    "SELECT account FROM accounts WHERE account = ANY(ARRAY(SELECT unnest($1::text[])))";
 
 const POSTINGS_BY_KEY: &str = "
     SELECT idempotency_key, posting, kind, account, to_account, amount_minor, currency, text
@@ -54,7 +55,13 @@ impl Writes {
         accounts: &LockedAccounts,
         writer: &mut PostingWriter,
     ) -> Result<Self, Failure> {
-        let Decisions { postings, outbox, payments, records, .. } = decisions;
+        let Decisions {
+            postings,
+            outbox,
+            payments,
+            records,
+            ..
+        } = decisions;
         outbox.notify_relay(tx);
         Ok(Self {
             rows: PostingRows::of(postings, writer)?,
@@ -66,11 +73,23 @@ impl Writes {
     }
 
     pub(crate) fn statements(&self) -> Vec<BoundStatement<'_>> {
-        let Self { rows, outbox, payments, records, usage } = self;
-        [rows.post(), outbox.send(), payments.queue(), records.record(), usage.upsert()]
-            .into_iter()
-            .flatten()
-            .collect()
+        let Self {
+            rows,
+            outbox,
+            payments,
+            records,
+            usage,
+        } = self;
+        [
+            rows.post(),
+            outbox.send(),
+            payments.queue(),
+            records.record(),
+            usage.upsert(),
+        ]
+        .into_iter()
+        .flatten()
+        .collect()
     }
 }
 
@@ -81,7 +100,9 @@ impl Batch for PostingEngine {
 
     fn conflict_keys((_, instruction): &Self::Request, name: &mut dyn FnMut(u64)) {
         name(conflict_key(instruction.key.as_str()));
-        instruction.accounts().for_each(|account| name(conflict_key(account)));
+        instruction
+            .accounts()
+            .for_each(|account| name(conflict_key(account)));
     }
 
     async fn decide(
@@ -89,14 +110,25 @@ impl Batch for PostingEngine {
         connection: FencedConnection<'_>,
         requests: &[&Self::Request],
     ) -> Result<BatchPlan<Self>, Failure> {
-        let instructions: Vec<&PostingInstruction> =
-            requests.iter().map(|(_, instruction)| instruction).collect();
-        let numbers: BTreeSet<AccountNumber> =
-            instructions.iter().flat_map(|instruction| instruction.accounts()).collect();
+        let instructions: Vec<&PostingInstruction> = requests
+            .iter()
+            .map(|(_, instruction)| instruction)
+            .collect();
+        let numbers: BTreeSet<AccountNumber> = instructions
+            .iter()
+            .flat_map(|instruction| instruction.accounts())
+            .collect();
         let accounts: Vec<String> = numbers.iter().map(ToString::to_string).collect();
-        let keys: Vec<&str> = instructions.iter().map(|instruction| instruction.key.as_str()).collect();
+        let keys: Vec<&str> = instructions
+            .iter()
+            .map(|instruction| instruction.key.as_str())
+            .collect();
         let entries = i64::try_from(instructions.len() * ENTRIES_MAX).unwrap_or(i64::MAX);
-        let lock = if connection.wait_for_locks { LOCK_ACCOUNTS } else { TRY_LOCK_ACCOUNTS };
+        let lock = if connection.wait_for_locks {
+            LOCK_ACCOUNTS
+        } else {
+            TRY_LOCK_ACCOUNTS
+        };
         // The key lookup is only reliable after the accounts are locked.
         let mut calls = vec![
             BoundStatement::new(lock, &[&accounts]),
@@ -113,8 +145,11 @@ impl Batch for PostingEngine {
         let busy = busy(existing, &mut accounts)?;
         let any_key_used = writer.first().map_or(Ok(false), |row| row.try_get(2))?;
         let [posted, recorded] = if any_key_used {
-            tx.batch(&[BoundStatement::new(POSTINGS_BY_KEY, &[&keys]), IdempotencyRecords::find(&keys)])
-                .await?
+            tx.batch(&[
+                BoundStatement::new(POSTINGS_BY_KEY, &[&keys]),
+                IdempotencyRecords::find(&keys),
+            ])
+            .await?
         } else {
             [Vec::new(), Vec::new()]
         };
@@ -142,7 +177,11 @@ impl Batch for PostingEngine {
         )?;
         let responses = std::mem::take(&mut decisions.responses);
         let writes = Writes::new(&tx, decisions, &accounts, &mut writer)?;
-        Ok(BatchPlan { tx, responses, writes })
+        Ok(BatchPlan {
+            tx,
+            responses,
+            writes,
+        })
     }
 
     fn statements(writes: &Writes) -> Vec<BoundStatement<'_>> {
@@ -151,7 +190,10 @@ impl Batch for PostingEngine {
 }
 
 /// Accounts that exist and could not be locked, or are fenced.
-fn busy(existing: &[Vec<Row>], locked: &mut LockedAccounts) -> Result<HashSet<AccountNumber>, Failure> {
+fn busy(
+    existing: &[Vec<Row>],
+    locked: &mut LockedAccounts,
+) -> Result<HashSet<AccountNumber>, Failure> {
     let mut busy: HashSet<_> = locked.fenced().collect();
     for row in existing.iter().flatten() {
         let number = parse_account_number(row.try_get(0)?)?;
@@ -168,8 +210,10 @@ fn key_uses<'a>(
     posted: &'a [Row],
     recorded: &'a IdempotencyRecords,
 ) -> Result<HashMap<&'a str, KeyUse<'a>>, Failure> {
-    let mut used_keys: HashMap<&str, KeyUse<'_>> =
-        recorded.iter().map(|recorded| (recorded.key, KeyUse::Recorded(recorded))).collect();
+    let mut used_keys: HashMap<&str, KeyUse<'_>> = recorded
+        .iter()
+        .map(|recorded| (recorded.key, KeyUse::Recorded(recorded)))
+        .collect();
     for row in posted {
         let prior = PriorPosting {
             posting: row.try_get(1)?,
@@ -179,7 +223,9 @@ fn key_uses<'a>(
             amount: Money::new(row.try_get(5)?, currency_of(row)?),
             text: row.try_get(7)?,
         };
-        used_keys.entry(row.try_get(0)?).or_insert(KeyUse::Posted(prior));
+        used_keys
+            .entry(row.try_get(0)?)
+            .or_insert(KeyUse::Posted(prior));
     }
     Ok(used_keys)
 }

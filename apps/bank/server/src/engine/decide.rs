@@ -45,11 +45,15 @@ impl PriorPosting {
     fn matches(&self, instruction: &PostingInstruction) -> bool {
         let (account, to) = match &instruction.kind {
             InstructionKind::Deposit { to } if self.kind == PostingKind::Deposit => (to, None),
-            InstructionKind::Withdrawal { from } if self.kind == PostingKind::Withdrawal => (from, None),
+            InstructionKind::Withdrawal { from } if self.kind == PostingKind::Withdrawal => {
+                (from, None)
+            }
             InstructionKind::Payment { from, to } if self.kind == PostingKind::PaymentOut => {
                 (from, Some(to.to_string()))
             }
-            InstructionKind::LegacyTransfer { from, to } if self.kind == PostingKind::TransferOut => {
+            InstructionKind::LegacyTransfer { from, to }
+                if self.kind == PostingKind::TransferOut =>
+            {
                 (from, Some(to.clone()))
             }
             // The payee's unit may have changed since.
@@ -68,7 +72,11 @@ impl PriorPosting {
 
     /// The original response, regardless of the posting's current state.
     fn receipt(&self) -> Receipt {
-        Receipt { posting: self.posting, kind: self.kind, state: self.kind.initial_state() }
+        Receipt {
+            posting: self.posting,
+            kind: self.kind,
+            state: self.kind.initial_state(),
+        }
     }
 }
 
@@ -109,7 +117,11 @@ pub(crate) fn decide(
         } else if let Some(denial) = denied.get(&index) {
             Err(Failure::Rejected(denial.clone()))
         } else if let Some(&earlier) = first.get(instruction.key.as_str()) {
-            replay_in_batch(&instructions[earlier].key, &instruction.key, &decisions.responses[earlier])
+            replay_in_batch(
+                &instructions[earlier].key,
+                &instruction.key,
+                &decisions.responses[earlier],
+            )
         } else if let Some(key_use) = key_use.get(instruction.key.as_str()) {
             replay(key_use, instruction)
         } else {
@@ -118,7 +130,10 @@ pub(crate) fn decide(
             if let Err(problem) = &outcome {
                 decisions.records.reject(&instruction.key, problem)?;
             }
-            Ok(InstructionResult { outcome, replayed: false })
+            Ok(InstructionResult {
+                outcome,
+                replayed: false,
+            })
         };
         // An undecided instruction does not consume its key.
         if response.is_ok() {
@@ -136,25 +151,33 @@ fn replay_in_batch(
     response: &Result<InstructionResult, Failure>,
 ) -> Result<InstructionResult, Failure> {
     match response {
-        Ok(response) if first == second => {
-            Ok(InstructionResult { outcome: response.outcome.clone(), replayed: true })
-        }
+        Ok(response) if first == second => Ok(InstructionResult {
+            outcome: response.outcome.clone(),
+            replayed: true,
+        }),
         _ => Err(Failure::Rejected(RequestKey::reused())),
     }
 }
 
 /// The result for a key used by an earlier request.
-fn replay(key_use: &KeyUse<'_>, instruction: &PostingInstruction) -> Result<InstructionResult, Failure> {
+fn replay(
+    key_use: &KeyUse<'_>,
+    instruction: &PostingInstruction,
+) -> Result<InstructionResult, Failure> {
     let outcome = match key_use {
         KeyUse::Posted(prior) if prior.matches(instruction) => Ok(prior.receipt()),
         KeyUse::Recorded(recorded) if recorded.matches(&instruction.key) => {
-            let problem: Problem = serde_json::from_str(recorded.body)
-                .map_err(|error| Failure::internal(format!("malformed recorded rejection: {error}")))?;
+            let problem: Problem = serde_json::from_str(recorded.body).map_err(|error| {
+                Failure::internal(format!("malformed recorded rejection: {error}"))
+            })?;
             Err(problem)
         }
         _ => return Err(Failure::Rejected(RequestKey::reused())),
     };
-    Ok(InstructionResult { outcome, replayed: true })
+    Ok(InstructionResult {
+        outcome,
+        replayed: true,
+    })
 }
 
 impl Decisions {
@@ -178,7 +201,10 @@ impl Decisions {
         draft.key = Some(instruction.key.as_str().to_owned());
         draft.details.clone_from(&instruction.details);
         if draft.kind == PostingKind::TransferOut {
-            let debtor = accounts.get(instruction.subject()).ok().map(|payer| payer.holder.clone());
+            let debtor = accounts
+                .get(instruction.subject())
+                .ok()
+                .map(|payer| payer.holder.clone());
             let to = draft.to_account.clone().unwrap_or_default();
             let credit = CreditMessage {
                 from: draft.account.clone(),
@@ -190,7 +216,13 @@ impl Decisions {
                 },
             };
             let payload = serde_json::to_value(credit).map_err(|error| internal_error(&error))?;
-            self.outbox.add(draft.posting, to, CREDIT_MESSAGE, payload, instruction.trace)?;
+            self.outbox.add(
+                draft.posting,
+                to,
+                CREDIT_MESSAGE,
+                payload,
+                instruction.trace,
+            )?;
         }
         if let InstructionKind::Payment { to, .. } = &instruction.kind {
             self.payments.add(draft.posting, to);
@@ -240,20 +272,41 @@ fn build_posting(
             let account = accounts.get(*to)?;
             account.require_currency(amount.currency)?;
             let legs = vec![Leg::internal(CASH, minus), account.credit(amount.minor)?];
-            let draft = NewPosting::new(id, PostingKind::Deposit, &to.to_string(), amount, &instruction.text);
+            let draft = NewPosting::new(
+                id,
+                PostingKind::Deposit,
+                &to.to_string(),
+                amount,
+                &instruction.text,
+            );
             Ok(NewPosting { legs, ..draft })
         }
         InstructionKind::Withdrawal { from } => {
             let legs = debit_to_internal(accounts, *from, amount, CASH)?;
-            let draft =
-                NewPosting::new(id, PostingKind::Withdrawal, &from.to_string(), amount, &instruction.text);
-            Ok(NewPosting { legs: legs.into(), ..draft })
+            let draft = NewPosting::new(
+                id,
+                PostingKind::Withdrawal,
+                &from.to_string(),
+                amount,
+                &instruction.text,
+            );
+            Ok(NewPosting {
+                legs: legs.into(),
+                ..draft
+            })
         }
-        InstructionKind::Transfer { from, to, same_unit } => {
+        InstructionKind::Transfer {
+            from,
+            to,
+            same_unit,
+        } => {
             let (kind, state, legs) = if *same_unit {
-                accounts
-                    .get(*to)?
-                    .require_holder(instruction.details.as_ref().and_then(|it| it.creditor.as_deref()))?;
+                accounts.get(*to)?.require_holder(
+                    instruction
+                        .details
+                        .as_ref()
+                        .and_then(|it| it.creditor.as_deref()),
+                )?;
                 let legs = accounts.transfer(*from, *to, amount)?;
                 (PostingKind::Transfer, PostingState::Completed, legs)
             } else {
@@ -261,12 +314,22 @@ fn build_posting(
                 (PostingKind::TransferOut, PostingState::InTransit, legs)
             };
             let draft = NewPosting::new(id, kind, &from.to_string(), amount, &instruction.text);
-            Ok(NewPosting { state, to_account: Some(to.to_string()), legs: legs.into(), ..draft })
+            Ok(NewPosting {
+                state,
+                to_account: Some(to.to_string()),
+                legs: legs.into(),
+                ..draft
+            })
         }
         InstructionKind::LegacyTransfer { from, to } => {
             let legs = debit_to_internal(accounts, *from, amount, IN_TRANSIT)?;
-            let draft =
-                NewPosting::new(id, PostingKind::TransferOut, &from.to_string(), amount, &instruction.text);
+            let draft = NewPosting::new(
+                id,
+                PostingKind::TransferOut,
+                &from.to_string(),
+                amount,
+                &instruction.text,
+            );
             Ok(NewPosting {
                 state: PostingState::InTransit,
                 to_account: Some(to.clone()),
@@ -276,10 +339,20 @@ fn build_posting(
         }
         InstructionKind::Payment { from, to } => {
             let legs = debit_to_internal(accounts, *from, amount, CLEARING)?;
-            let draft =
-                NewPosting::new(id, PostingKind::PaymentOut, &from.to_string(), amount, &instruction.text);
+            let draft = NewPosting::new(
+                id,
+                PostingKind::PaymentOut,
+                &from.to_string(),
+                amount,
+                &instruction.text,
+            );
             let state = PostingState::InTransit;
-            Ok(NewPosting { state, to_account: Some(to.to_string()), legs: legs.into(), ..draft })
+            Ok(NewPosting {
+                state,
+                to_account: Some(to.to_string()),
+                legs: legs.into(),
+                ..draft
+            })
         }
     }
 }
@@ -293,7 +366,10 @@ fn debit_to_internal(
 ) -> Result<[Leg; 2], Problem> {
     let account = accounts.get(from)?;
     account.require_currency(amount.currency)?;
-    Ok([account.debit(amount.minor)?, Leg::internal(internal, amount)])
+    Ok([
+        account.debit(amount.minor)?,
+        Leg::internal(internal, amount),
+    ])
 }
 
 #[cfg(test)]

@@ -39,7 +39,11 @@ pub(crate) enum InstructionKind {
 impl InstructionKind {
     /// A transfer from an account of `unit`.
     pub(crate) fn transfer(unit: &Unit, from: AccountNumber, to: AccountNumber) -> Self {
-        Self::Transfer { from, to, same_unit: unit.owns(to.slot()) }
+        Self::Transfer {
+            from,
+            to,
+            same_unit: unit.owns(to.slot()),
+        }
     }
 }
 
@@ -66,14 +70,26 @@ impl PostingInstruction {
         let (name, account, to) = match &kind {
             InstructionKind::Deposit { to } => ("deposit", to.to_string(), String::new()),
             InstructionKind::Withdrawal { from } => ("withdrawal", from.to_string(), String::new()),
-            InstructionKind::Transfer { from, to, .. } => ("transfer", from.to_string(), to.to_string()),
-            InstructionKind::LegacyTransfer { from, to } => ("transfer", from.to_string(), to.clone()),
+            InstructionKind::Transfer { from, to, .. } => {
+                ("transfer", from.to_string(), to.to_string())
+            }
+            InstructionKind::LegacyTransfer { from, to } => {
+                ("transfer", from.to_string(), to.clone())
+            }
             InstructionKind::Payment { from, to } => ("payment", from.to_string(), to.to_string()),
         };
         let minor = amount.minor.to_string();
         let parts = [name, &account, &to, &minor, amount.currency.code(), text].map(str::as_bytes);
         let (key, trace) = (RequestKey::new(key, &parts), Trace::current());
-        Self { key, kind, amount, text: text.to_owned(), details: None, trace, posting: None }
+        Self {
+            key,
+            kind,
+            amount,
+            text: text.to_owned(),
+            details: None,
+            trace,
+            posting: None,
+        }
     }
 
     /// The account that the caller must be authorized for: the payer's, or the receiver's for a cash deposit.
@@ -91,7 +107,11 @@ impl PostingInstruction {
     pub(crate) fn accounts(&self) -> impl Iterator<Item = AccountNumber> {
         let (first, second) = match self.kind {
             InstructionKind::Deposit { to } => (to, None),
-            InstructionKind::Transfer { from, to, same_unit } => (from, same_unit.then_some(to)),
+            InstructionKind::Transfer {
+                from,
+                to,
+                same_unit,
+            } => (from, same_unit.then_some(to)),
             InstructionKind::Withdrawal { from }
             | InstructionKind::LegacyTransfer { from, .. }
             | InstructionKind::Payment { from, .. } => (from, None),
@@ -113,12 +133,20 @@ pub(crate) struct Receipt {
 
 impl Receipt {
     pub(crate) fn of(draft: &NewPosting) -> Self {
-        Self { posting: draft.posting, kind: draft.kind, state: draft.state }
+        Self {
+            posting: draft.posting,
+            kind: draft.kind,
+            state: draft.state,
+        }
     }
 
     /// 202 while in transit, otherwise 201.
     pub(crate) fn status(&self) -> StatusCode {
-        if self.state == PostingState::InTransit { StatusCode::ACCEPTED } else { StatusCode::CREATED }
+        if self.state == PostingState::InTransit {
+            StatusCode::ACCEPTED
+        } else {
+            StatusCode::CREATED
+        }
     }
 }
 
@@ -141,7 +169,10 @@ impl InstructionResult {
                 StoredResponse::json(status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), problem)?
             }
         };
-        Ok(Reply { outcome, replayed: self.replayed })
+        Ok(Reply {
+            outcome,
+            replayed: self.replayed,
+        })
     }
 }
 

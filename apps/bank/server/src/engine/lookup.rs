@@ -36,16 +36,25 @@ impl Batch for AccountLookup {
     ) -> Result<BatchPlan<Self>, Failure> {
         let numbers: BTreeSet<AccountNumber> = instructions.iter().copied().copied().collect();
         let texts: Vec<String> = numbers.iter().map(ToString::to_string).collect();
-        let (tx, rows) = connection.begin(&[BoundStatement::new(FIND_ALL, &[&texts])]).await?;
+        let (tx, rows) = connection
+            .begin(&[BoundStatement::new(FIND_ALL, &[&texts])])
+            .await?;
         let mut accounts = HashMap::with_capacity(numbers.len());
         for row in rows.iter().flatten() {
             let account = Account::from_row(row)?;
             accounts.insert(account.number().to_owned(), account);
         }
         let response = |number: &&AccountNumber| {
-            accounts.get(&number.to_string()).cloned().ok_or_else(|| account_not_found(**number))
+            accounts
+                .get(&number.to_string())
+                .cloned()
+                .ok_or_else(|| account_not_found(**number))
         };
-        Ok(BatchPlan { responses: instructions.iter().map(response).collect(), tx, writes: () })
+        Ok(BatchPlan {
+            responses: instructions.iter().map(response).collect(),
+            tx,
+            writes: (),
+        })
     }
 
     fn statements((): &()) -> Vec<BoundStatement<'_>> {
@@ -55,7 +64,10 @@ impl Batch for AccountLookup {
 
 /// An account.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[expect(clippy::struct_field_names, reason = "the field names are part of the API")]
+#[expect(
+    clippy::struct_field_names,
+    reason = "the field names are part of the API"
+)]
 pub(crate) struct Account {
     /// Account number.
     #[schema(example = "000010000000000019")]
@@ -90,7 +102,10 @@ impl Account {
     }
 
     pub(crate) fn owner(&self) -> Owner {
-        Owner { customer: Some(self.customer.clone()), member: Some(self.member.clone()) }
+        Owner {
+            customer: Some(self.customer.clone()),
+            member: Some(self.member.clone()),
+        }
     }
 
     pub(crate) fn from_row(row: &Row) -> Result<Self, Failure> {

@@ -46,14 +46,19 @@ impl Payee {
         }
         let plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
         if !(1..=ACCOUNT_LEN_MAX).contains(&account.len()) || !account.bytes().all(plain) {
-            return invalid(format!("account must have 1 to {ACCOUNT_LEN_MAX} of A-Z, a-z, 0-9 and '-'"));
+            return invalid(format!(
+                "account must have 1 to {ACCOUNT_LEN_MAX} of A-Z, a-z, 0-9 and '-'"
+            ));
         }
         let name = input::line("name", name, NAME_LEN_MAX)?;
         if name.trim().is_empty() {
             return invalid("name must not be empty".into());
         }
-        let end_to_end_id =
-            input::line("end_to_end_id", end_to_end_id.unwrap_or(NOT_PROVIDED), END_TO_END_LEN_MAX)?;
+        let end_to_end_id = input::line(
+            "end_to_end_id",
+            end_to_end_id.unwrap_or(NOT_PROVIDED),
+            END_TO_END_LEN_MAX,
+        )?;
         if end_to_end_id.trim().is_empty() {
             return invalid("end_to_end_id must not be empty".into());
         }
@@ -86,7 +91,12 @@ pub(crate) struct PaymentQueue {
 impl PaymentQueue {
     /// Adds the payment of a posting.
     pub(crate) fn add(&mut self, posting: Uuid, payee: &Payee) {
-        let Payee { bank, account, name, end_to_end_id } = payee.clone();
+        let Payee {
+            bank,
+            account,
+            name,
+            end_to_end_id,
+        } = payee.clone();
         self.postings.push(posting);
         self.banks.push(bank);
         self.accounts.push(account);
@@ -96,9 +106,16 @@ impl PaymentQueue {
 
     /// The insert statement, or `None` if there are no rows.
     pub(crate) fn queue(&self) -> Option<BoundStatement<'_>> {
-        let Self { postings, banks, accounts, names, end_to_end_ids } = self;
-        (!postings.is_empty())
-            .then(|| BoundStatement::new(QUEUE, &[postings, banks, accounts, names, end_to_end_ids]))
+        let Self {
+            postings,
+            banks,
+            accounts,
+            names,
+            end_to_end_ids,
+        } = self;
+        (!postings.is_empty()).then(|| {
+            BoundStatement::new(QUEUE, &[postings, banks, accounts, names, end_to_end_ids])
+        })
     }
 }
 
@@ -111,7 +128,10 @@ mod tests {
         let new = |bank: &str, account: &str, name: &str| {
             Payee::new(bank, account, name, None).map(|p| p.to_string())
         };
-        assert_eq!(new("102651000015", "6222-01", "李冰").unwrap(), "102651000015/6222-01");
+        assert_eq!(
+            new("102651000015", "6222-01", "李冰").unwrap(),
+            "102651000015/6222-01"
+        );
         for (bank, account, name) in [
             ("10265100001", "1", "x"),
             ("10265100001a", "1", "x"),

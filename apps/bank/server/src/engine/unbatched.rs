@@ -30,8 +30,14 @@ impl TransactionBody for UnbatchedInstruction<'_> {
         if let Some(day) = self.value_day {
             validate_value_day(tx, &mut accounts, self.instruction, day, writer.day()).await?;
         }
-        let receipt =
-            post_unbatched(tx, &mut accounts, &mut writer, self.instruction, self.value_day).await?;
+        let receipt = post_unbatched(
+            tx,
+            &mut accounts,
+            &mut writer,
+            self.instruction,
+            self.value_day,
+        )
+        .await?;
         if let (Some(day), InstructionKind::Deposit { to } | InstructionKind::Transfer { to, .. }) =
             (self.value_day, &self.instruction.kind)
         {
@@ -51,18 +57,31 @@ pub(crate) async fn post_unbatched(
     value_day: Option<Date>,
 ) -> Result<Receipt, Failure> {
     read_conditions(tx, accounts, writer, 1).await?;
-    let mut decisions =
-        decide(accounts, &HashMap::new(), |_| false, &HashMap::new(), &[instruction], Uuid::now_v7)?;
-    let response =
-        decisions.responses.pop().ok_or_else(|| Failure::internal("an instruction has no result"))??;
+    let mut decisions = decide(
+        accounts,
+        &HashMap::new(),
+        |_| false,
+        &HashMap::new(),
+        &[instruction],
+        Uuid::now_v7,
+    )?;
+    let response = decisions
+        .responses
+        .pop()
+        .ok_or_else(|| Failure::internal("an instruction has no result"))??;
     let receipt = response.outcome.map_err(Failure::Rejected)?;
     for draft in &mut decisions.postings {
         draft.value_day = value_day;
     }
     writer.post(tx, decisions.postings).await?;
     let usage = UsageRows::of(accounts);
-    let statements: Vec<_> =
-        decisions.outbox.send().into_iter().chain(decisions.payments.queue()).chain(usage.upsert()).collect();
+    let statements: Vec<_> = decisions
+        .outbox
+        .send()
+        .into_iter()
+        .chain(decisions.payments.queue())
+        .chain(usage.upsert())
+        .collect();
     if !statements.is_empty() {
         tx.write_all(&statements).await?;
     }

@@ -23,7 +23,10 @@ pub(crate) fn require_in_window(day: Date, today: Date) -> Result<(), Failure> {
     if (earliest..=today).contains(&day) {
         return Ok(());
     }
-    Err(Failure::rejected(BankCode::DayRejected, format!("value_day must be between {earliest} and {today}")))
+    Err(Failure::rejected(
+        BankCode::DayRejected,
+        format!("value_day must be between {earliest} and {today}"),
+    ))
 }
 
 /// Rejects a value date that is invalid for the instruction's accounts.
@@ -36,13 +39,19 @@ pub(crate) async fn validate_value_day(
 ) -> Result<(), Failure> {
     if matches!(
         instruction.kind,
-        InstructionKind::Transfer { same_unit: false, .. } | InstructionKind::LegacyTransfer { .. }
+        InstructionKind::Transfer {
+            same_unit: false,
+            ..
+        } | InstructionKind::LegacyTransfer { .. }
     ) {
         let detail = "only postings within one unit can be back-valued";
         return Err(Failure::rejected(BankCode::AccountInOtherUnit, detail));
     }
     require_in_window(day, today)?;
-    let names: Vec<String> = instruction.accounts().map(|account| account.to_string()).collect();
+    let names: Vec<String> = instruction
+        .accounts()
+        .map(|account| account.to_string())
+        .collect();
     let opened = tx.query_opt(OPENED, &[&names]).await?;
     let opened: Option<Date> = opened.map(|row| row.try_get("day")).transpose()?.flatten();
     if let Some(opened) = opened.filter(|opened| day < *opened) {
@@ -54,10 +63,17 @@ pub(crate) async fn validate_value_day(
     if matches!(instruction.kind, InstructionKind::Deposit { .. }) {
         return Ok(());
     }
-    let payer = accounts.get(instruction.subject()).map_err(Failure::Rejected)?;
-    let lowest = ValueDatedBalances::read(tx, payer.number, payer.balance_minor, day).await?.lowest_from(day);
+    let payer = accounts
+        .get(instruction.subject())
+        .map_err(Failure::Rejected)?;
+    let lowest = ValueDatedBalances::read(tx, payer.number, payer.balance_minor, day)
+        .await?
+        .lowest_from(day);
     if lowest.saturating_sub(instruction.amount.minor) < payer.limit_minor {
-        let detail = format!("the balance of {} would be below its limit on or after {day}", payer.number);
+        let detail = format!(
+            "the balance of {} would be below its limit on or after {day}",
+            payer.number
+        );
         return Err(Failure::rejected(BankCode::InsufficientFunds, detail));
     }
     Ok(())

@@ -77,21 +77,37 @@ struct Reference {
 fn parse<'a>(
     records: &Records<'_>,
     record: Record<'a>,
-    Reference { catalog, members, today }: &Reference,
+    Reference {
+        catalog,
+        members,
+        today,
+    }: &Reference,
 ) -> Parsed<ImportedAccount<'a>> {
     record.allow(&[
         COMMON,
         match records.kind {
             "account" => &["overdraft_limit"],
             "time-deposit" => &["linked_account", "rate", "term_start", "months", "renews"],
-            _ => &["linked_account", "rate", "period_start", "instalments", "method"],
+            _ => &[
+                "linked_account",
+                "rate",
+                "period_start",
+                "instalments",
+                "method",
+            ],
         },
     ])?;
-    let ((member, branch), code, currency) =
-        (place(record, members)?, record.text("product")?, record.currency()?);
-    let line = catalog.line(code).map_err(|_| "product: is not in the catalog; launch it first")?;
-    let (version, product) =
-        line.on_offer(member, "", *today).map_err(|_| "product: is not on offer to the member")?;
+    let ((member, branch), code, currency) = (
+        place(record, members)?,
+        record.text("product")?,
+        record.currency()?,
+    );
+    let line = catalog
+        .line(code)
+        .map_err(|_| "product: is not in the catalog; launch it first")?;
+    let (version, product) = line
+        .on_offer(member, "", *today)
+        .map_err(|_| "product: is not on offer to the member")?;
     let is_suitable = match &product.kind {
         ProductKind::Current { interest } => records.kind == "account" && interest.compounds,
         ProductKind::FixedTerm { .. } => records.kind == "time-deposit",
@@ -114,10 +130,15 @@ fn parse<'a>(
     if !matches!(state, "active" | "dormant" | "closed")
         || state == "closed" && position != Position::default()
     {
-        return Err("state: must be active or dormant, or closed without balance and interest".to_owned());
+        return Err(
+            "state: must be active or dormant, or closed without balance and interest".to_owned(),
+        );
     }
-    let limit_minor =
-        if records.kind == "loan" { position.balance } else { -record.minor("overdraft_limit")? };
+    let limit_minor = if records.kind == "loan" {
+        position.balance
+    } else {
+        -record.minor("overdraft_limit")?
+    };
     if limit_minor > 0 || position.balance < limit_minor {
         return Err("balance: is below the overdraft limit, or has the wrong sign".to_owned());
     }
@@ -156,21 +177,31 @@ fn parse<'a>(
 
 /// Checks an account against its stored version and its linked account.
 fn check(account: &ImportedAccount<'_>, stored: &HashMap<String, StoredAccount>) -> Parsed<()> {
-    let is_closed =
-        |stored: &StoredAccount| stored.row.try_get("state").is_ok_and(|state: &str| state == "closed");
+    let is_closed = |stored: &StoredAccount| {
+        stored
+            .row
+            .try_get("state")
+            .is_ok_and(|state: &str| state == "closed")
+    };
     if let Some(old) = stored.get(&account.name) {
         if old.row.try_get("legacy_number").ok() != Some(account.legacy_number) {
             return Err(
-                "number: collides with another account; repeat the import under another name".to_owned()
+                "number: collides with another account; repeat the import under another name"
+                    .to_owned(),
             );
         }
         if old.booking != account.booking || is_closed(old) && account.state != "closed" {
             return Err("number: its member, branch, product or currency changed, or it was reopened; start a new import".to_owned());
         }
     }
-    let Some((linked, _)) = &account.contract else { return Ok(()) };
+    let Some((linked, _)) = &account.contract else {
+        return Ok(());
+    };
     let is_suitable = |linked: &StoredAccount| {
-        let is_current = linked.row.try_get("is_managed").is_ok_and(|is_managed: bool| !is_managed);
+        let is_current = linked
+            .row
+            .try_get("is_managed")
+            .is_ok_and(|is_managed: bool| !is_managed);
         is_current
             && !is_closed(linked)
             && (&linked.booking.member, linked.booking.currency)
@@ -179,8 +210,10 @@ fn check(account: &ImportedAccount<'_>, stored: &HashMap<String, StoredAccount>)
     if stored.get(&linked.to_string()).is_some_and(is_suitable) {
         return Ok(());
     }
-    Err("linked_account: must be an open current account of the same customer, member and currency"
-        .to_owned())
+    Err(
+        "linked_account: must be an open current account of the same customer, member and currency"
+            .to_owned(),
+    )
 }
 
 pub(super) async fn load(
@@ -193,15 +226,27 @@ pub(super) async fn load(
         members: members(tx).await?,
         today: open_day(tx).await?,
     };
-    let rows = accepted(records.indexed(), result, |record| parse(records, record, &reference));
+    let rows = accepted(records.indexed(), result, |record| {
+        parse(records, record, &reference)
+    });
     if records.dry_run {
         return Ok(());
     }
-    let linked = rows.iter().filter_map(|(_, account)| Some(account.contract.as_ref()?.0.to_string()));
-    let stored =
-        StoredAccount::read(tx, &[column(&rows, |it| it.name.clone()), linked.collect()].concat()).await?;
-    let missing = tx.query(CUSTOMERS, &[&column(&rows, |it| it.customer)]).await?;
-    let missing = missing.iter().map(|row| row.try_get(0)).collect::<Result<HashSet<&str>, _>>()?;
+    let linked = rows
+        .iter()
+        .filter_map(|(_, account)| Some(account.contract.as_ref()?.0.to_string()));
+    let stored = StoredAccount::read(
+        tx,
+        &[column(&rows, |it| it.name.clone()), linked.collect()].concat(),
+    )
+    .await?;
+    let missing = tx
+        .query(CUSTOMERS, &[&column(&rows, |it| it.customer)])
+        .await?;
+    let missing = missing
+        .iter()
+        .map(|row| row.try_get(0))
+        .collect::<Result<HashSet<&str>, _>>()?;
     let rows = accepted(rows, result, |account| {
         if missing.contains(account.customer) {
             return Err("customer: was not imported".to_owned());
@@ -210,26 +255,37 @@ pub(super) async fn load(
     });
     let mut postings = Vec::with_capacity(rows.len());
     for (_, account) in &rows {
-        let old = stored.get(&account.name).map(|old| old.position).unwrap_or_default();
+        let old = stored
+            .get(&account.name)
+            .map(|old| old.position)
+            .unwrap_or_default();
         postings.extend(account.booking.postings(
             (records.import, MIGRATION),
             &account.name,
             (old, account.position),
         )?);
     }
-    let (existing, new): (Vec<_>, Vec<_>) =
-        rows.into_iter().partition(|(_, account)| stored.contains_key(&account.name));
+    let (existing, new): (Vec<_>, Vec<_>) = rows
+        .into_iter()
+        .partition(|(_, account)| stored.contains_key(&account.name));
     insert(tx, records, reference.today, &new).await?;
     if existing.is_empty() {
         post(tx, postings).await?;
     } else {
         // The balance must stay above the limit at every statement.
-        let (names, limits) = (column(&existing, |it| &it.name), column(&existing, |it| it.limit_minor));
+        let (names, limits) = (
+            column(&existing, |it| &it.name),
+            column(&existing, |it| it.limit_minor),
+        );
         tx.query(LOWER_LIMITS, &[&names, &limits]).await?;
         post(tx, postings).await?;
-        let closed: Vec<&str> =
-            existing.iter().filter(|(_, it)| it.state == "closed").map(|(_, it)| it.name.as_str()).collect();
-        tx.query(END_CONTRACTS, &[&closed, &reference.today]).await?;
+        let closed: Vec<&str> = existing
+            .iter()
+            .filter(|(_, it)| it.state == "closed")
+            .map(|(_, it)| it.name.as_str())
+            .collect();
+        tx.query(END_CONTRACTS, &[&closed, &reference.today])
+            .await?;
         tx.query(
             UPDATE,
             &[
@@ -241,10 +297,11 @@ pub(super) async fn load(
         )
         .await?;
     }
-    let with_contract = new
-        .iter()
-        .chain(&existing)
-        .filter_map(|(_, it)| it.contract.as_ref().map(|(linked, terms)| (it.number, *linked, terms)));
+    let with_contract = new.iter().chain(&existing).filter_map(|(_, it)| {
+        it.contract
+            .as_ref()
+            .map(|(linked, terms)| (it.number, *linked, terms))
+    });
     contracts::write(tx, reference.today, &with_contract.collect::<Vec<_>>()).await
 }
 
@@ -254,7 +311,11 @@ async fn insert(
     today: Date,
     new: &[(usize, ImportedAccount<'_>)],
 ) -> Result<(), Failure> {
-    let blocks = if records.kind == "account" { 0 } else { BANK_MANAGED };
+    let blocks = if records.kind == "account" {
+        0
+    } else {
+        BANK_MANAGED
+    };
     tx.query(
         INSERT,
         &[
@@ -278,8 +339,14 @@ async fn insert(
     .map(drop)
 }
 
-pub(super) async fn lookup(tx: &Transaction, records: &Records<'_>) -> Result<Vec<Option<Fields>>, Failure> {
+pub(super) async fn lookup(
+    tx: &Transaction,
+    records: &Records<'_>,
+) -> Result<Vec<Option<Fields>>, Failure> {
     let numbers = records.keys(|record| record.account(records.import, "number"));
     let stored = StoredAccount::read(tx, &numbers).await?;
-    numbers.iter().map(|number| stored.get(number).map(StoredAccount::describe).transpose()).collect()
+    numbers
+        .iter()
+        .map(|number| stored.get(number).map(StoredAccount::describe).transpose())
+        .collect()
 }

@@ -48,7 +48,10 @@ pub(super) enum Contract {
 }
 
 fn rate(record: Record<'_>) -> Parsed<Rate> {
-    let rate = format!("{}%", record.text("rate")?).parse::<Rate>().ok().filter(|rate| !rate.is_negative());
+    let rate = format!("{}%", record.text("rate")?)
+        .parse::<Rate>()
+        .ok()
+        .filter(|rate| !rate.is_negative());
     Ok(rate.ok_or("rate: must be an annual percentage, such as 1.75")?)
 }
 
@@ -72,11 +75,20 @@ impl Contract {
         balance: Money,
         (catalog, today): (&Catalog, Date),
     ) -> Parsed<Self> {
-        let holidays = catalog.tables.holidays(today).map_err(|error| error.to_string())?;
+        let holidays = catalog
+            .tables
+            .holidays(today)
+            .map_err(|error| error.to_string())?;
         match kind {
-            ProductKind::FixedTerm { count, business_days, .. } if balance.minor > 0 => {
-                let (opened, months) =
-                    (past_date(record, "term_start", today)?, record.parse("months", "a number of months")?);
+            ProductKind::FixedTerm {
+                count,
+                business_days,
+                ..
+            } if balance.minor > 0 => {
+                let (opened, months) = (
+                    past_date(record, "term_start", today)?,
+                    record.parse("months", "a number of months")?,
+                );
                 let deposit = FixedDeposit {
                     principal: balance,
                     opened,
@@ -85,33 +97,51 @@ impl Contract {
                     count: *count,
                     ends: None,
                 };
-                let deposit =
-                    deposit.adjust_maturity(*business_days, holidays).map_err(|error| error.to_string())?;
+                let deposit = deposit
+                    .adjust_maturity(*business_days, holidays)
+                    .map_err(|error| error.to_string())?;
                 if !deposit.maturity().is_ok_and(|maturity| maturity > today) {
                     return Err(
-                        "term_start: the term has ended; renew or pay out the deposit first".to_owned()
+                        "term_start: the term has ended; renew or pay out the deposit first"
+                            .to_owned(),
                     );
                 }
-                Ok(Self::Deposit { deposit, renews: record.parse("renews", "true or false")? })
+                Ok(Self::Deposit {
+                    deposit,
+                    renews: record.parse("renews", "true or false")?,
+                })
             }
             ProductKind::TermLoan(product) if balance.minor < 0 => {
                 let start = past_date(record, "period_start", today)?;
                 let agreement = loan_agreement(record, product, start)?;
                 // The outstanding principal is amortized over the remaining instalments, so any legacy balance is met exactly.
-                let rows =
-                    schedule(&agreement.terms, Money::new(-balance.minor, balance.currency), start, None);
-                let mut state = LoanState::term_loan(today, &rows.map_err(|error| error.to_string())?);
-                if state.dues.first().is_none_or(|first| first.instalment.due < today) {
+                let rows = schedule(
+                    &agreement.terms,
+                    Money::new(-balance.minor, balance.currency),
+                    start,
+                    None,
+                );
+                let mut state =
+                    LoanState::term_loan(today, &rows.map_err(|error| error.to_string())?);
+                if state
+                    .dues
+                    .first()
+                    .is_none_or(|first| first.instalment.due < today)
+                {
                     return Err(
                         "period_start: an instalment is overdue, and loans in arrears cannot be imported"
                             .to_owned(),
                     );
                 }
-                state.adjust_due_dates(&agreement, holidays).map_err(|error| error.to_string())?;
+                state
+                    .adjust_due_dates(&agreement, holidays)
+                    .map_err(|error| error.to_string())?;
                 state.booked.interest_minor = -record.minor("accrued_interest")?;
                 Ok(Self::Loan(Box::new((agreement, state))))
             }
-            _ => Err("balance: must be positive for a time deposit, and negative for a loan".to_owned()),
+            _ => Err(
+                "balance: must be positive for a time deposit, and negative for a loan".to_owned(),
+            ),
         }
     }
 }
@@ -156,12 +186,19 @@ pub(super) async fn write(
         linked.push(current.to_string());
         match contract {
             Contract::Deposit { deposit, renews } => {
-                documents.push(json!(Holding::FixedTerm { deposit: deposit.clone(), renews: *renews }));
+                documents.push(json!(Holding::FixedTerm {
+                    deposit: deposit.clone(),
+                    renews: *renews
+                }));
             }
             Contract::Loan(loan) => {
                 let (agreement, state) = &**loan;
                 documents.push(json!(agreement));
-                principals.push(state.outstanding_minor().map_err(|error| internal_error(&error))?);
+                principals.push(
+                    state
+                        .outstanding_minor()
+                        .map_err(|error| internal_error(&error))?,
+                );
                 starts.push(state.dues.first().map(|first| first.instalment.from));
                 interests.push(state.booked.interest_minor);
                 dues.extend(state.dues.iter().map(|due| (*account, due)));
@@ -171,13 +208,22 @@ pub(super) async fn write(
     // A batch has one type of record.
     match all.first() {
         None => Ok(()),
-        Some((.., Contract::Deposit { .. })) => {
-            tx.query(UPSERT_DEPOSITS, &[&accounts, &linked, &documents, &today]).await.map(drop)
-        }
+        Some((.., Contract::Deposit { .. })) => tx
+            .query(UPSERT_DEPOSITS, &[&accounts, &linked, &documents, &today])
+            .await
+            .map(drop),
         Some((.., Contract::Loan(_))) => {
             tx.query(
                 UPSERT_LOANS,
-                &[&accounts, &principals, &documents, &starts, &linked, &interests, &today],
+                &[
+                    &accounts,
+                    &principals,
+                    &documents,
+                    &starts,
+                    &linked,
+                    &interests,
+                    &today,
+                ],
             )
             .await?;
             insert_instalments(tx, &dues).await
@@ -206,8 +252,13 @@ pub(super) fn describe_loan(agreement: &LoanAgreement, row: &Row) -> Result<Fiel
         ("method", enum_to_text(&agreement.terms.method)?),
         (
             "period_start",
-            row.try_get::<_, Option<Date>>("period_start")?.map(|day| day.to_string()).unwrap_or_default(),
+            row.try_get::<_, Option<Date>>("period_start")?
+                .map(|day| day.to_string())
+                .unwrap_or_default(),
         ),
-        ("instalments", row.try_get::<_, i64>("instalments")?.to_string()),
+        (
+            "instalments",
+            row.try_get::<_, i64>("instalments")?.to_string(),
+        ),
     ]))
 }

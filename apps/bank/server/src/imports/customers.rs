@@ -31,9 +31,19 @@ pub(super) async fn load(
         Ok((record.customer()?, record.text("name")?))
     });
     let conflicts = tx
-        .query(CONFLICTS, &[&column(&rows, |row| row.0), &column(&rows, |row| row.1), &records.import])
+        .query(
+            CONFLICTS,
+            &[
+                &column(&rows, |row| row.0),
+                &column(&rows, |row| row.1),
+                &records.import,
+            ],
+        )
         .await?;
-    let conflicts = conflicts.iter().map(|row| row.try_get(0)).collect::<Result<Vec<&str>, _>>()?;
+    let conflicts = conflicts
+        .iter()
+        .map(|row| row.try_get(0))
+        .collect::<Result<Vec<&str>, _>>()?;
     let rows = accepted(rows, result, |row| {
         if conflicts.contains(&row.0) {
             Err("customer: the number belongs to an existing customer".to_owned())
@@ -42,17 +52,29 @@ pub(super) async fn load(
         }
     });
     if !records.dry_run {
-        tx.query(UPSERT, &[&column(&rows, |row| row.0), &column(&rows, |row| row.1), &records.import])
-            .await?;
+        tx.query(
+            UPSERT,
+            &[
+                &column(&rows, |row| row.0),
+                &column(&rows, |row| row.1),
+                &records.import,
+            ],
+        )
+        .await?;
     }
     Ok(())
 }
 
-pub(super) async fn lookup(tx: &Transaction, records: &Records<'_>) -> Result<Vec<Option<Fields>>, Failure> {
+pub(super) async fn lookup(
+    tx: &Transaction,
+    records: &Records<'_>,
+) -> Result<Vec<Option<Fields>>, Failure> {
     let customers = records.keys(Record::customer);
     let rows = tx.query(NAMES, &[&customers]).await?;
     let found = rows.iter().zip(customers).map(|(row, customer)| {
-        Ok(row.try_get::<_, Option<String>>(0)?.map(|name| fields([("customer", customer), ("name", name)])))
+        Ok(row
+            .try_get::<_, Option<String>>(0)?
+            .map(|name| fields([("customer", customer), ("name", name)])))
     });
     found.collect()
 }

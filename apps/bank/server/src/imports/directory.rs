@@ -2,7 +2,8 @@
 
 use dujiang_api::import::{AliasTarget, BatchResult, Fields, ImportState};
 use dujiang_sdk::{
-    AliasQuery, Batch, BatchPlan, BoundStatement, Code, Failure, FencedConnection, Transaction, check_key,
+    AliasQuery, Batch, BatchPlan, BoundStatement, Code, Failure, FencedConnection, Transaction,
+    check_key,
 };
 use tokio_postgres::Row;
 
@@ -19,7 +20,9 @@ const RESOLVE: &str = "
 const INSERT_REQUESTS: &str = "INSERT INTO legacy_requests (number, idempotency_key) SELECT * FROM unnest($1::text[], $2::text[]) ON CONFLICT DO NOTHING";
 
 fn state(row: &Row) -> Result<Option<ImportState>, Failure> {
-    row.try_get::<_, Option<&str>>("state")?.map(enum_from_text).transpose()
+    row.try_get::<_, Option<&str>>("state")?
+        .map(enum_from_text)
+        .transpose()
 }
 
 /// The batch handler that resolves legacy numbers.
@@ -39,11 +42,24 @@ impl Batch for AliasLookup {
         connection: FencedConnection<'_>,
         queries: &[&AliasQuery],
     ) -> Result<BatchPlan<Self>, Failure> {
-        let (numbers, keys): (Vec<_>, Vec<_>) =
-            queries.iter().map(|it| (it.alias.as_str(), it.key.as_deref())).unzip();
-        let (tx, rows) = connection.begin(&[BoundStatement::new(RESOLVE, &[&numbers, &keys])]).await?;
-        let responses = rows.iter().flatten().zip(queries).map(|(row, query)| target(row, query)).collect();
-        Ok(BatchPlan { responses, tx, writes: () })
+        let (numbers, keys): (Vec<_>, Vec<_>) = queries
+            .iter()
+            .map(|it| (it.alias.as_str(), it.key.as_deref()))
+            .unzip();
+        let (tx, rows) = connection
+            .begin(&[BoundStatement::new(RESOLVE, &[&numbers, &keys])])
+            .await?;
+        let responses = rows
+            .iter()
+            .flatten()
+            .zip(queries)
+            .map(|(row, query)| target(row, query))
+            .collect();
+        Ok(BatchPlan {
+            responses,
+            tx,
+            writes: (),
+        })
     }
 
     fn statements((): &()) -> Vec<BoundStatement<'_>> {
@@ -56,20 +72,31 @@ fn target(row: &Row, query: &AliasQuery) -> Result<AliasTarget, Failure> {
         // Only the legacy system has the original response.
         _ if row.try_get("is_retry")? => Ok(AliasTarget::Legacy),
         // The closed account refuses new business, and a retry finds its original outcome there.
-        Some(ImportState::Returned) if !query.is_routing => Ok(AliasTarget::Key(row.try_get("account")?)),
+        Some(ImportState::Returned) if !query.is_routing => {
+            Ok(AliasTarget::Key(row.try_get("account")?))
+        }
         None | Some(ImportState::Loading | ImportState::Returned | ImportState::Discarded) => {
             Ok(AliasTarget::Legacy)
         }
         Some(ImportState::Live) => Ok(AliasTarget::Key(row.try_get("account")?)),
-        Some(ImportState::Draining) if query.is_message => Ok(AliasTarget::Key(row.try_get("account")?)),
-        Some(ImportState::Held | ImportState::Draining | ImportState::Sealed) => {
-            Err(Failure::not_executed(Code::UnitUnavailable, "the account is being migrated"))
+        Some(ImportState::Draining) if query.is_message => {
+            Ok(AliasTarget::Key(row.try_get("account")?))
         }
+        Some(ImportState::Held | ImportState::Draining | ImportState::Sealed) => Err(
+            Failure::not_executed(Code::UnitUnavailable, "the account is being migrated"),
+        ),
     }
 }
 
 async fn resolve(tx: &Transaction, records: &Records<'_>) -> Result<Vec<Row>, Failure> {
-    tx.query(RESOLVE, &[&records.keys(|it| it.number("number")), &records.keys(|it| it.text("key"))]).await
+    tx.query(
+        RESOLVE,
+        &[
+            &records.keys(|it| it.number("number")),
+            &records.keys(|it| it.text("key")),
+        ],
+    )
+    .await
 }
 
 /// The directory stores only the bank's account number, so a number that leads to another account counts as missing.
@@ -79,9 +106,13 @@ pub(super) async fn lookup_numbers(
 ) -> Result<Vec<Option<Fields>>, Failure> {
     let rows = resolve(tx, records).await?;
     let found = rows.iter().zip(records.all).map(|(row, record)| {
-        let expected = Record(record).account(records.import, "account").map(String::from);
+        let expected = Record(record)
+            .account(records.import, "account")
+            .map(String::from);
         let stored: Option<String> = row.try_get("account")?;
-        Ok(stored.filter(|stored| Ok(stored) == expected.as_ref()).map(|_| record.clone()))
+        Ok(stored
+            .filter(|stored| Ok(stored) == expected.as_ref())
+            .map(|_| record.clone()))
     });
     found.collect()
 }
@@ -99,7 +130,11 @@ pub(super) async fn load_requests(
         ))
     });
     if !records.dry_run {
-        tx.query(INSERT_REQUESTS, &[&column(&rows, |row| row.0), &column(&rows, |row| row.1)]).await?;
+        tx.query(
+            INSERT_REQUESTS,
+            &[&column(&rows, |row| row.0), &column(&rows, |row| row.1)],
+        )
+        .await?;
     }
     Ok(())
 }
@@ -110,8 +145,11 @@ pub(super) async fn lookup_requests(
 ) -> Result<Vec<Option<Fields>>, Failure> {
     let rows = resolve(tx, records).await?;
     let found = rows.iter().zip(records.all).map(|(row, record)| {
-        let key =
-            || fields(["number", "key"].map(|name| (name, record.get(name).cloned().unwrap_or_default())));
+        let key = || {
+            fields(
+                ["number", "key"].map(|name| (name, record.get(name).cloned().unwrap_or_default())),
+            )
+        };
         Ok(row.try_get::<_, bool>("is_retry")?.then(key))
     });
     found.collect()

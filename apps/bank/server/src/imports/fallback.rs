@@ -48,14 +48,23 @@ const ENTRIES: &str = "
     WHERE accounts.account = ANY($1) AND entries.account = ANY($1) AND kind <> 'migration'
     GROUP BY entries.account, legacy_number, postings.posting, entries.currency ORDER BY entries.account, min(entry)";
 const PROGRESS: &str = "SELECT unloaded_through, is_unloaded FROM imports WHERE import_id = $1";
-const CLOSE: &str = "UPDATE accounts SET state = 'closed' WHERE account = ANY($1) AND state <> 'closed'";
-const ADVANCE: &str = "UPDATE imports SET unloaded_through = $2, is_unloaded = $3 WHERE import_id = $1";
+const CLOSE: &str =
+    "UPDATE accounts SET state = 'closed' WHERE account = ANY($1) AND state <> 'closed'";
+const ADVANCE: &str =
+    "UPDATE imports SET unloaded_through = $2, is_unloaded = $3 WHERE import_id = $1";
 
 /// The number of operations whose outcome is open, and the changes that the export cannot express.
-pub(super) async fn obstacles(tx: &Transaction, import: &str) -> Result<(u64, Vec<String>), Failure> {
+pub(super) async fn obstacles(
+    tx: &Transaction,
+    import: &str,
+) -> Result<(u64, Vec<String>), Failure> {
     let pending: i64 = tx.query_one(PENDING, &[&import]).await?.try_get(0)?;
-    let blockers =
-        tx.query(BLOCKERS, &[&import]).await?.iter().map(|row| row.try_get(0)).collect::<Result<_, _>>()?;
+    let blockers = tx
+        .query(BLOCKERS, &[&import])
+        .await?
+        .iter()
+        .map(|row| row.try_get(0))
+        .collect::<Result<_, _>>()?;
     Ok((pending.unsigned_abs(), blockers))
 }
 
@@ -69,22 +78,45 @@ async fn page(tx: &Transaction, import: &str, after: &str) -> Result<Vec<String>
 }
 
 /// The postings of a page of accounts. Once a day has closed, a record of the kind `accrual` states each one's accrued interest.
-pub(crate) async fn export(tx: &Transaction, import: &str, after: &str) -> Result<ExportPage, Failure> {
+pub(crate) async fn export(
+    tx: &Transaction,
+    import: &str,
+    after: &str,
+) -> Result<ExportPage, Failure> {
     let (accounts, mut records) = (page(tx, import, after).await?, Vec::new());
     for row in tx.query(ENTRIES, &[&accounts]).await? {
-        let (posting, number): (Uuid, String) = (row.try_get("posting")?, row.try_get("legacy_number")?);
+        let (posting, number): (Uuid, String) =
+            (row.try_get("posting")?, row.try_get("legacy_number")?);
         records.push(fields([
             ("id", format!("{}-{number}", posting.simple())),
             ("number", number),
             ("kind", row.try_get("kind")?),
-            ("amount", decimal(row.try_get("amount_minor")?, currency_of(&row)?)),
+            (
+                "amount",
+                decimal(row.try_get("amount_minor")?, currency_of(&row)?),
+            ),
             ("currency", row.try_get("currency")?),
-            ("booking_day", row.try_get::<_, Date>("booking_day")?.to_string()),
-            ("key", client_key(row.try_get::<_, Option<&str>>("key")?.unwrap_or_default()).to_owned()),
+            (
+                "booking_day",
+                row.try_get::<_, Date>("booking_day")?.to_string(),
+            ),
+            (
+                "key",
+                client_key(row.try_get::<_, Option<&str>>("key")?.unwrap_or_default()).to_owned(),
+            ),
             ("text", row.try_get("text")?),
         ]));
     }
-    for (name, StoredAccount { row, position, booking, .. }) in StoredAccount::read(tx, &accounts).await? {
+    for (
+        name,
+        StoredAccount {
+            row,
+            position,
+            booking,
+            ..
+        },
+    ) in StoredAccount::read(tx, &accounts).await?
+    {
         let today: Date = row.try_get("day")?;
         if row.try_get::<_, Date>("opened_on")? < today {
             let amount = decimal(position.accrued, booking.currency);
@@ -100,19 +132,30 @@ pub(crate) async fn export(tx: &Transaction, import: &str, after: &str) -> Resul
             ]));
         }
     }
-    Ok(ExportPage { records, next: accounts.last().cloned() })
+    Ok(ExportPage {
+        records,
+        next: accounts.last().cloned(),
+    })
 }
 
 /// Empties and closes a page of accounts, and returns whether more remain. Their entries are kept.
 ///
 /// A discarded import is reversed against the migration account. The balances of a returned one, which have changed since,
 /// are settled with the legacy system.
-pub(crate) async fn unload(tx: &Transaction, import: &str, state: ImportState) -> Result<bool, Failure> {
+pub(crate) async fn unload(
+    tx: &Transaction,
+    import: &str,
+    state: ImportState,
+) -> Result<bool, Failure> {
     let progress = tx.query_one(PROGRESS, &[&import]).await?;
     if progress.try_get("is_unloaded")? {
         return Ok(false);
     }
-    let counter = if state == ImportState::Returned { SETTLEMENT } else { MIGRATION };
+    let counter = if state == ImportState::Returned {
+        SETTLEMENT
+    } else {
+        MIGRATION
+    };
     let accounts = page(tx, import, progress.try_get("unloaded_through")?).await?;
     let mut postings = Vec::new();
     for (name, account) in StoredAccount::read(tx, &accounts).await? {
@@ -123,11 +166,20 @@ pub(crate) async fn unload(tx: &Transaction, import: &str, state: ImportState) -
         )?);
     }
     post(tx, postings).await?;
-    tx.query(END_CONTRACTS, &[&accounts, &open_day(tx).await?]).await?;
+    tx.query(END_CONTRACTS, &[&accounts, &open_day(tx).await?])
+        .await?;
     tx.query(CLOSE, &[&accounts]).await?;
     if accounts.is_empty() {
         general_ledger::unload(tx, import, counter).await?;
     }
-    tx.query(ADVANCE, &[&import, &accounts.last().map_or("", String::as_str), &accounts.is_empty()]).await?;
+    tx.query(
+        ADVANCE,
+        &[
+            &import,
+            &accounts.last().map_or("", String::as_str),
+            &accounts.is_empty(),
+        ],
+    )
+    .await?;
     Ok(!accounts.is_empty())
 }

@@ -20,13 +20,13 @@ use crate::ledger::writer::{Leg, NewPosting};
 /// Entry numbers per request; far within the statement timeout.
 const TOTALS_PAGE: i64 = 50_000;
 
-const BALANCES: &str = "SELECT gl, currency, balance_minor FROM imported_balances WHERE import_id = $1";
+const BALANCES: &str =
+    "SELECT gl, currency, balance_minor FROM imported_balances WHERE import_id = $1";
 const UPSERT: &str = "
     INSERT INTO imported_balances (import_id, gl, currency, balance_minor) SELECT $1::text, * FROM unnest($2::text[], $3::text[], $4::bigint[])
     ON CONFLICT (import_id, gl, currency) DO UPDATE SET balance_minor = excluded.balance_minor";
 /// The caller has locked the import, so all of the import's entries up to the sequence's value are visible.
-const RANGE: &str =
-    "SELECT totaled_through, (SELECT last_value FROM entry_number) FROM imports WHERE import_id = $1";
+const RANGE: &str = "SELECT totaled_through, (SELECT last_value FROM entry_number) FROM imports WHERE import_id = $1";
 const ADD_TOTALS: &str = "
     WITH advanced AS (UPDATE imports SET totaled_through = $3 WHERE import_id = $1)
     INSERT INTO import_totals (import_id, gl, currency, balance_minor)
@@ -46,15 +46,18 @@ pub(super) async fn members(tx: &Transaction) -> Result<HashSet<String>, Failure
 }
 
 /// A record's member and branch.
-pub(super) fn place<'a>(record: Record<'a>, members: &HashSet<String>) -> Parsed<(&'a str, &'a str)> {
+pub(super) fn place<'a>(
+    record: Record<'a>,
+    members: &HashSet<String>,
+) -> Parsed<(&'a str, &'a str)> {
     let (member, branch) = (record.text("member")?, record.text("branch")?);
     if !members.contains(member) || member == CENTRE {
         return Err("member: is not a credit union of the group".to_owned());
     }
     let is_valid = booking_entity(member, branch).is_ok() && branch != CENTRE;
-    is_valid
-        .then_some((member, branch))
-        .ok_or_else(|| format!("branch: must have 1 to 32 of a-z, 0-9 and '-', and must not be {CENTRE}"))
+    is_valid.then_some((member, branch)).ok_or_else(|| {
+        format!("branch: must have 1 to 32 of a-z, 0-9 and '-', and must not be {CENTRE}")
+    })
 }
 
 async fn balances(
@@ -64,7 +67,12 @@ async fn balances(
 ) -> Result<HashMap<(String, Currency), i64>, Failure> {
     let rows = tx.query(sql, &[&import]).await?;
     rows.iter()
-        .map(|row| Ok(((row.try_get("gl")?, currency_of(row)?), row.try_get("balance_minor")?)))
+        .map(|row| {
+            Ok((
+                (row.try_get("gl")?, currency_of(row)?),
+                row.try_get("balance_minor")?,
+            ))
+        })
         .collect()
 }
 
@@ -74,7 +82,12 @@ fn change((import, counter): (&str, &str), gl: &str, amount: Money) -> Option<Ne
         format!("{}/{counter}", gl.rsplit_once('/')?.0),
         Money::new(-amount.minor, amount.currency),
     );
-    posting(PostingKind::Migration, BANK, import, vec![Leg::general(gl.to_owned(), amount), opposite])
+    posting(
+        PostingKind::Migration,
+        BANK,
+        import,
+        vec![Leg::general(gl.to_owned(), amount), opposite],
+    )
 }
 
 pub(super) async fn load(
@@ -86,12 +99,18 @@ pub(super) async fn load(
     let mut rows = accepted(records.indexed(), result, |record| {
         record.allow(&[&["member", "branch", "code", "currency", "balance"]])?;
         let (member, branch) = place(record, &members)?;
-        let code = Code::parse(record.text("code")?).ok().filter(|code| chart.is_postable(*code));
+        let code = Code::parse(record.text("code")?)
+            .ok()
+            .filter(|code| chart.is_postable(*code));
         let account = code
             .and_then(|code| chart.get(code))
             .ok_or("code: is not a posting account of the chart of accounts")?;
         let amount = Money::new(record.minor("balance")?, record.currency()?);
-        Ok((format!("{member}/{branch}/{}", account.code), amount, account.subledger.is_some()))
+        Ok((
+            format!("{member}/{branch}/{}", account.code),
+            amount,
+            account.subledger.is_some(),
+        ))
     });
     rows.retain(|(_, (.., is_control))| !is_control);
     if records.dry_run {
@@ -99,14 +118,32 @@ pub(super) async fn load(
     }
     let stored = balances(tx, BALANCES, records.import).await?;
     let postings = rows.iter().filter_map(|(_, (gl, amount, _))| {
-        let old = stored.get(&(gl.clone(), amount.currency)).copied().unwrap_or_default();
-        change((records.import, MIGRATION), gl, Money::new(amount.minor - old, amount.currency))
+        let old = stored
+            .get(&(gl.clone(), amount.currency))
+            .copied()
+            .unwrap_or_default();
+        change(
+            (records.import, MIGRATION),
+            gl,
+            Money::new(amount.minor - old, amount.currency),
+        )
     });
     post(tx, postings.collect()).await?;
-    let (keys, currencies) = (column(&rows, |row| &row.0), column(&rows, |row| row.1.currency.code()));
-    tx.query(UPSERT, &[&records.import, &keys, &currencies, &column(&rows, |row| row.1.minor)])
-        .await
-        .map(drop)
+    let (keys, currencies) = (
+        column(&rows, |row| &row.0),
+        column(&rows, |row| row.1.currency.code()),
+    );
+    tx.query(
+        UPSERT,
+        &[
+            &records.import,
+            &keys,
+            &currencies,
+            &column(&rows, |row| row.1.minor),
+        ],
+    )
+    .await
+    .map(drop)
 }
 
 /// Reverses the imported balances against the code `counter`.
@@ -148,9 +185,12 @@ pub(crate) async fn totals(tx: &Transaction, import: &str) -> Result<ImportTotal
             ("balance", decimal(minor, currency)),
         ]));
     }
-    let residuals = residuals
-        .into_iter()
-        .map(|(currency, minor)| (format!("migration account in {currency}"), decimal(minor, currency)));
+    let residuals = residuals.into_iter().map(|(currency, minor)| {
+        (
+            format!("migration account in {currency}"),
+            decimal(minor, currency),
+        )
+    });
     Ok(ImportTotals {
         is_complete: true,
         records: BTreeMap::from([("ledger".to_owned(), records)]),

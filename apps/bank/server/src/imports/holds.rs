@@ -39,15 +39,29 @@ struct ImportedHold<'a> {
 }
 
 fn id(import: &str, record: Record<'_>) -> Parsed<Uuid> {
-    Ok(Uuid::from_bytes(digest(&[import, record.number("account")?, record.text("reference")?])))
+    Ok(Uuid::from_bytes(digest(&[
+        import,
+        record.number("account")?,
+        record.text("reference")?,
+    ])))
 }
 
 fn parse<'a>(import: &str, record: Record<'a>) -> Parsed<ImportedHold<'a>> {
-    record.allow(&[&["customer", "account", "reference", "amount", "currency", "last_day", "state"]])?;
+    record.allow(&[&[
+        "customer",
+        "account",
+        "reference",
+        "amount",
+        "currency",
+        "last_day",
+        "state",
+    ]])?;
     Ok(ImportedHold {
         id: id(import, record)?,
         account: record.account(import, "account")?.to_string(),
-        minor: Some(record.minor("amount")?).filter(|minor| *minor > 0).ok_or("amount: must be positive")?,
+        minor: Some(record.minor("amount")?)
+            .filter(|minor| *minor > 0)
+            .ok_or("amount: must be positive")?,
         currency: record.currency()?.code(),
         reference: record.text("reference")?,
         last_day: Some(record.parse::<Date>("last_day", "a date")?)
@@ -62,7 +76,11 @@ fn parse<'a>(import: &str, record: Record<'a>) -> Parsed<ImportedHold<'a>> {
 }
 
 async fn stored(tx: &Transaction, ids: &[Uuid]) -> Result<HashMap<Uuid, Row>, Failure> {
-    tx.query(STORED, &[&ids]).await?.into_iter().map(|row| Ok((row.try_get("hold")?, row))).collect()
+    tx.query(STORED, &[&ids])
+        .await?
+        .into_iter()
+        .map(|row| Ok((row.try_get("hold")?, row)))
+        .collect()
 }
 
 pub(super) async fn load(
@@ -70,20 +88,33 @@ pub(super) async fn load(
     records: &Records<'_>,
     result: &mut BatchResult,
 ) -> Result<(), Failure> {
-    let rows = accepted(records.indexed(), result, |record| parse(records.import, record));
+    let rows = accepted(records.indexed(), result, |record| {
+        parse(records.import, record)
+    });
     if records.dry_run {
         return Ok(());
     }
     let mut currencies = HashMap::<String, String>::new();
-    for row in tx.query(ACCOUNTS, &[&column(&rows, |hold| &hold.account)]).await? {
+    for row in tx
+        .query(ACCOUNTS, &[&column(&rows, |hold| &hold.account)])
+        .await?
+    {
         currencies.insert(row.try_get("account")?, row.try_get("currency")?);
     }
     let mut terms = HashMap::<Uuid, (i64, Date, bool)>::new();
     for (id, row) in stored(tx, &column(&rows, |hold| hold.id)).await? {
-        terms.insert(id, (row.try_get("amount_minor")?, row.try_get("last_day")?, row.try_get("is_open")?));
+        terms.insert(
+            id,
+            (
+                row.try_get("amount_minor")?,
+                row.try_get("last_day")?,
+                row.try_get("is_open")?,
+            ),
+        );
     }
     let today = now_in_china().date();
-    let rows = accepted(rows, result, |hold| match terms.get(&hold.id) {
+    let rows = accepted(rows, result, |hold| {
+        match terms.get(&hold.id) {
         Some(&(minor, last_day, is_open))
             if (minor, last_day) != (hold.minor, hold.last_day) || hold.is_open && !is_open =>
         {
@@ -98,30 +129,63 @@ pub(super) async fn load(
                 .to_owned(),
         ),
         _ => Ok(hold),
+    }
     });
-    let (ids, accounts, minors) =
-        (column(&rows, |it| it.id), column(&rows, |it| &it.account), column(&rows, |it| it.minor));
-    let (currencies, texts, days) =
-        (column(&rows, |it| it.currency), column(&rows, |it| it.reference), column(&rows, |it| it.last_day));
-    tx.query(INSERT, &[&ids, &accounts, &minors, &currencies, &texts, &days]).await?;
-    let ended: Vec<Uuid> = rows.iter().filter(|(_, hold)| !hold.is_open).map(|(_, hold)| hold.id).collect();
+    let (ids, accounts, minors) = (
+        column(&rows, |it| it.id),
+        column(&rows, |it| &it.account),
+        column(&rows, |it| it.minor),
+    );
+    let (currencies, texts, days) = (
+        column(&rows, |it| it.currency),
+        column(&rows, |it| it.reference),
+        column(&rows, |it| it.last_day),
+    );
+    tx.query(
+        INSERT,
+        &[&ids, &accounts, &minors, &currencies, &texts, &days],
+    )
+    .await?;
+    let ended: Vec<Uuid> = rows
+        .iter()
+        .filter(|(_, hold)| !hold.is_open)
+        .map(|(_, hold)| hold.id)
+        .collect();
     tx.query(RELEASE, &[&ended]).await.map(drop)
 }
 
-pub(super) async fn lookup(tx: &Transaction, records: &Records<'_>) -> Result<Vec<Option<Fields>>, Failure> {
-    let ids: Vec<Uuid> =
-        records.indexed().map(|(_, record)| id(records.import, record).unwrap_or_default()).collect();
+pub(super) async fn lookup(
+    tx: &Transaction,
+    records: &Records<'_>,
+) -> Result<Vec<Option<Fields>>, Failure> {
+    let ids: Vec<Uuid> = records
+        .indexed()
+        .map(|(_, record)| id(records.import, record).unwrap_or_default())
+        .collect();
     let stored = stored(tx, &ids).await?;
     let describe = |row: &Row| {
         Ok(fields([
             ("customer", row.try_get("customer")?),
             ("account", row.try_get("legacy_number")?),
             ("reference", row.try_get("text")?),
-            ("amount", decimal(row.try_get("amount_minor")?, currency_of(row)?)),
+            (
+                "amount",
+                decimal(row.try_get("amount_minor")?, currency_of(row)?),
+            ),
             ("currency", row.try_get("currency")?),
             ("last_day", row.try_get::<_, Date>("last_day")?.to_string()),
-            ("state", if row.try_get("is_open")? { "open" } else { "ended" }.to_owned()),
+            (
+                "state",
+                if row.try_get("is_open")? {
+                    "open"
+                } else {
+                    "ended"
+                }
+                .to_owned(),
+            ),
         ]))
     };
-    ids.iter().map(|id| stored.get(id).map(describe).transpose()).collect()
+    ids.iter()
+        .map(|id| stored.get(id).map(describe).transpose())
+        .collect()
 }

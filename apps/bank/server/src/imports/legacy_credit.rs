@@ -23,7 +23,12 @@ pub(crate) struct LegacyCredit<'a> {
 impl TransactionBody for LegacyCredit<'_> {
     type Output = StoredResponse;
     async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
-        let Self { to, amount, text, key } = *self;
+        let Self {
+            to,
+            amount,
+            text,
+            key,
+        } = *self;
         let (mut accounts, mut writer) = LockedAccounts::lock(tx, &[to], 2).await?;
         read_conditions(tx, &mut accounts, &mut writer, 0).await?;
         let account = accounts.get(to).map_err(Failure::Rejected)?;
@@ -32,12 +37,30 @@ impl TransactionBody for LegacyCredit<'_> {
             .and_then(|()| account.credit(amount.minor))
             .map_err(Failure::Rejected)?;
         let legs = vec![
-            Leg::general(LEGACY_SETTLEMENT.to_owned(), Money::new(-amount.minor, amount.currency)),
+            Leg::general(
+                LEGACY_SETTLEMENT.to_owned(),
+                Money::new(-amount.minor, amount.currency),
+            ),
             credit,
         ];
-        let draft = NewPosting::new(Uuid::now_v7(), PostingKind::LegacyCredit, &to.to_string(), amount, text);
+        let draft = NewPosting::new(
+            Uuid::now_v7(),
+            PostingKind::LegacyCredit,
+            &to.to_string(),
+            amount,
+            text,
+        );
         let receipt = Receipt::of(&draft);
-        writer.post(tx, vec![NewPosting { key: Some(key.to_owned()), legs, ..draft }]).await?;
+        writer
+            .post(
+                tx,
+                vec![NewPosting {
+                    key: Some(key.to_owned()),
+                    legs,
+                    ..draft
+                }],
+            )
+            .await?;
         StoredResponse::json(StatusCode::CREATED, &receipt)
     }
 }

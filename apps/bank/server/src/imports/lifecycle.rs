@@ -12,8 +12,7 @@ use crate::common::rows::enum_from_text;
 const BARRIER: &str = "SELECT pg_advisory_xact_lock(1684826988, 2)";
 /// Takes that lock before the import's row lock, in the same order as a change of state, and passes the fence.
 const ENTER: &str = "SELECT booking_day(), set_config('bank.is_importing', 'on', true)";
-const PROGRESS: &str =
-    "SELECT state, revision, is_reconciled, unreconciled_delta, is_final FROM imports WHERE import_id = $1";
+const PROGRESS: &str = "SELECT state, revision, is_reconciled, unreconciled_delta, is_final FROM imports WHERE import_id = $1";
 const LOCK: &str = "SELECT state FROM imports WHERE import_id = $1 FOR NO KEY UPDATE";
 const UPSERT: &str = "
     INSERT INTO imports (import_id, state) VALUES ($1, $2) ON CONFLICT (import_id) DO UPDATE SET state = excluded.state";
@@ -43,11 +42,17 @@ struct Progress {
 }
 
 fn conflict(import: &str, state: ImportState, action: &str) -> Failure {
-    Failure::rejected(Code::Rejected, format!("the import {import} is {state}, and cannot {action}"))
+    Failure::rejected(
+        Code::Rejected,
+        format!("the import {import} is {state}, and cannot {action}"),
+    )
 }
 
 async fn lock_if_exists(tx: &Transaction, import: &str) -> Result<Option<ImportState>, Failure> {
-    tx.query_opt(LOCK, &[&import]).await?.map(|row| enum_from_text(row.try_get(0)?)).transpose()
+    tx.query_opt(LOCK, &[&import])
+        .await?
+        .map(|row| enum_from_text(row.try_get(0)?))
+        .transpose()
 }
 
 fn not_found(import: &str) -> Failure {
@@ -55,7 +60,10 @@ fn not_found(import: &str) -> Failure {
 }
 
 async fn progress(tx: &Transaction, import: &str) -> Result<Progress, Failure> {
-    let row = tx.query_opt(PROGRESS, &[&import]).await?.ok_or_else(|| not_found(import))?;
+    let row = tx
+        .query_opt(PROGRESS, &[&import])
+        .await?
+        .ok_or_else(|| not_found(import))?;
     Ok(Progress {
         state: enum_from_text(row.try_get("state")?)?,
         revision: row.try_get::<_, i64>("revision")?.unsigned_abs(),
@@ -67,7 +75,9 @@ async fn progress(tx: &Transaction, import: &str) -> Result<Progress, Failure> {
 
 /// Gives the transaction the import exclusively.
 pub(crate) async fn lock(tx: &Transaction, import: &str) -> Result<ImportState, Failure> {
-    lock_if_exists(tx, import).await?.ok_or_else(|| not_found(import))
+    lock_if_exists(tx, import)
+        .await?
+        .ok_or_else(|| not_found(import))
 }
 
 /// Locks the import and lets the transaction post to its accounts, if it is in one of the given states.
@@ -79,20 +89,43 @@ pub(crate) async fn enter(
 ) -> Result<ImportState, Failure> {
     tx.query(ENTER, &[]).await?;
     let state = lock(tx, import).await?;
-    if states.contains(&state) { Ok(state) } else { Err(conflict(import, state, action)) }
+    if states.contains(&state) {
+        Ok(state)
+    } else {
+        Err(conflict(import, state, action))
+    }
 }
 
 /// Admits a batch, unless it comes from a loader that a newer one has overtaken. The import must then be reconciled again.
-pub(crate) async fn admit(tx: &Transaction, import: &str, batch: &RecordBatch) -> Result<(), Failure> {
-    enter(tx, import, [ImportState::Loading, ImportState::Held], "take records").await?;
+pub(crate) async fn admit(
+    tx: &Transaction,
+    import: &str,
+    batch: &RecordBatch,
+) -> Result<(), Failure> {
+    enter(
+        tx,
+        import,
+        [ImportState::Loading, ImportState::Held],
+        "take records",
+    )
+    .await?;
     if progress(tx, import).await?.is_final {
-        return Err(conflict(import, ImportState::Held, "take records after its final reconciliation"));
+        return Err(conflict(
+            import,
+            ImportState::Held,
+            "take records after its final reconciliation",
+        ));
     }
 
     let position = i64::try_from(batch.position).unwrap_or(i64::MAX);
-    let advanced = tx.query_opt(ADVANCE, &[&import, &position, &batch.delta]).await?;
+    let advanced = tx
+        .query_opt(ADVANCE, &[&import, &position, &batch.delta])
+        .await?;
     advanced.map(drop).ok_or_else(|| {
-        Failure::rejected(Code::Rejected, format!("the import {import} already has a newer extract"))
+        Failure::rejected(
+            Code::Rejected,
+            format!("the import {import} already has a newer extract"),
+        )
     })
 }
 
@@ -109,13 +142,15 @@ pub(crate) async fn record_verdict(
 
     let progress = progress(tx, import).await?;
     if progress.revision != verdict.revision {
-        let detail =
-            format!("the import {import} took records during the reconciliation; repeat it after the load");
+        let detail = format!(
+            "the import {import} took records during the reconciliation; repeat it after the load"
+        );
         return Err(Failure::rejected(Code::Rejected, detail));
     }
 
-    let is_covered =
-        verdict.delta.is_none() || progress.is_reconciled || progress.unreconciled_delta == verdict.delta;
+    let is_covered = verdict.delta.is_none()
+        || progress.is_reconciled
+        || progress.unreconciled_delta == verdict.delta;
     if verdict.is_clean && !is_covered {
         let detail = format!(
             "the import {import} has unreconciled records outside this delta; reconcile a full extract"
@@ -123,11 +158,17 @@ pub(crate) async fn record_verdict(
         return Err(Failure::rejected(Code::Rejected, detail));
     }
 
-    tx.query(RECORD_VERDICT, &[&import, &verdict.is_clean]).await.map(drop)
+    tx.query(RECORD_VERDICT, &[&import, &verdict.is_clean])
+        .await
+        .map(drop)
 }
 
 /// Changes the state. When it commits, no transaction that the new state forbids is still running.
-pub(crate) async fn change(tx: &Transaction, import: &str, next: ImportState) -> Result<(), Failure> {
+pub(crate) async fn change(
+    tx: &Transaction,
+    import: &str,
+    next: ImportState,
+) -> Result<(), Failure> {
     tx.query(BARRIER, &[]).await?;
     match lock_if_exists(tx, import).await? {
         Some(state) if !state.permits(next) => {
@@ -136,7 +177,8 @@ pub(crate) async fn change(tx: &Transaction, import: &str, next: ImportState) ->
         Some(ImportState::Held)
             if next == ImportState::Live && !progress(tx, import).await?.is_reconciled =>
         {
-            let action = "become live without a clean reconciliation after its last load; reconcile it";
+            let action =
+                "become live without a clean reconciliation after its last load; reconcile it";
             return Err(conflict(import, ImportState::Held, action));
         }
         None if !matches!(next, ImportState::Loading | ImportState::Discarded) => {
@@ -145,25 +187,53 @@ pub(crate) async fn change(tx: &Transaction, import: &str, next: ImportState) ->
         _ => {}
     }
     let is_start = matches!(next, ImportState::Loading | ImportState::Draining);
-    if is_start && !tx.query(IS_BUSY, &[&(next == ImportState::Draining)]).await?.is_empty() {
+    if is_start
+        && !tx
+            .query(IS_BUSY, &[&(next == ImportState::Draining)])
+            .await?
+            .is_empty()
+    {
         return Err(Failure::rejected(
             Code::Rejected,
             "end-of-day processing or the cleanup of a split is running; retry afterwards",
         ));
     }
-    tx.query(UPSERT, &[&import, &next.to_string()]).await.map(drop)
+    tx.query(UPSERT, &[&import, &next.to_string()])
+        .await
+        .map(drop)
 }
 
 pub(crate) async fn status(tx: &Transaction, import: &str) -> Result<ImportStatus, Failure> {
-    let Progress { state, revision, is_reconciled, .. } = progress(tx, import).await?;
-    let mut status = ImportStatus { state, revision, is_reconciled, pending: 0, blockers: Vec::new() };
-    if matches!(status.state, ImportState::Live | ImportState::Draining | ImportState::Sealed) {
+    let Progress {
+        state,
+        revision,
+        is_reconciled,
+        ..
+    } = progress(tx, import).await?;
+    let mut status = ImportStatus {
+        state,
+        revision,
+        is_reconciled,
+        pending: 0,
+        blockers: Vec::new(),
+    };
+    if matches!(
+        status.state,
+        ImportState::Live | ImportState::Draining | ImportState::Sealed
+    ) {
         (status.pending, status.blockers) = fallback::obstacles(tx, import).await?;
     }
     Ok(status)
 }
 
 /// The number of stored records by type. A source with fewer has lost some; customers and requests outlive an import.
-pub(crate) async fn counts(tx: &Transaction, import: &str) -> Result<BTreeMap<String, i64>, Failure> {
-    tx.query(COUNTS, &[&import]).await?.iter().map(|row| Ok((row.try_get(0)?, row.try_get(1)?))).collect()
+pub(crate) async fn counts(
+    tx: &Transaction,
+    import: &str,
+) -> Result<BTreeMap<String, i64>, Failure> {
+    tx.query(COUNTS, &[&import])
+        .await?
+        .iter()
+        .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)))
+        .collect()
 }

@@ -14,7 +14,9 @@ use uuid::Uuid;
 
 use super::contracts::{accrued, describe_deposit, describe_loan};
 use super::record::decimal;
-use crate::common::chart::{account_gl_key, accounting_rules, booking_entity, entry_gl_key, product_class};
+use crate::common::chart::{
+    account_gl_key, accounting_rules, booking_entity, entry_gl_key, product_class,
+};
 use crate::common::errors::internal_error;
 use crate::common::rows::currency_of;
 use crate::ledger::internal_accounts::BANK;
@@ -86,7 +88,10 @@ pub(super) struct StoredAccount {
 
 impl StoredAccount {
     /// The existing accounts among `numbers`.
-    pub(super) async fn read(tx: &Transaction, numbers: &[String]) -> Result<HashMap<String, Self>, Failure> {
+    pub(super) async fn read(
+        tx: &Transaction,
+        numbers: &[String],
+    ) -> Result<HashMap<String, Self>, Failure> {
         let (mut all, mut managed) = (HashMap::with_capacity(numbers.len()), Vec::<String>::new());
         for row in tx.query(ACCOUNTS, &[&numbers]).await? {
             let is_open = row.try_get::<_, &str>("state")? != "closed";
@@ -102,14 +107,34 @@ impl StoredAccount {
                 adjustment: 0,
                 allowance: optional("allowance_minor")?.unwrap_or_default(),
             };
-            let (member, branch, product) =
-                (row.try_get("member")?, row.try_get("branch")?, row.try_get("product")?);
-            let booking = Booking { member, branch, product, currency: currency_of(&row)? };
+            let (member, branch, product) = (
+                row.try_get("member")?,
+                row.try_get("branch")?,
+                row.try_get("product")?,
+            );
+            let booking = Booking {
+                member,
+                branch,
+                product,
+                currency: currency_of(&row)?,
+            };
             if is_open && row.try_get("is_managed")? {
                 managed.push(row.try_get("account")?);
             }
-            let position = if is_open { position } else { Position::default() };
-            all.insert(row.try_get("account")?, Self { booking, position, row, terms: Fields::new() });
+            let position = if is_open {
+                position
+            } else {
+                Position::default()
+            };
+            all.insert(
+                row.try_get("account")?,
+                Self {
+                    booking,
+                    position,
+                    row,
+                    terms: Fields::new(),
+                },
+            );
         }
         if !managed.is_empty() {
             for row in tx.query(CONTRACTS, &[&managed]).await? {
@@ -129,17 +154,25 @@ impl StoredAccount {
             .transpose()
             .map_err(malformed)?;
         if let Some(Holding::FixedTerm { deposit, renews }) = contract {
-            let on = |name| accrued(&deposit, self.row.try_get::<_, Date>(name)?).map_err(Failure::internal);
+            let on = |name| {
+                accrued(&deposit, self.row.try_get::<_, Date>(name)?).map_err(Failure::internal)
+            };
             let adjustment = on("opened_on")? - self.position.accrued;
-            self.position = Position { accrued: on("day")? - adjustment, adjustment, ..self.position };
+            self.position = Position {
+                accrued: on("day")? - adjustment,
+                adjustment,
+                ..self.position
+            };
             self.terms = describe_deposit(&deposit, renews);
         } else if let Some(agreement) = row.try_get::<_, Option<Value>>("agreement")? {
             self.position.accrued = row.try_get("accrued_minor")?;
             self.position.allowance = row.try_get("booked_provision_minor")?;
-            self.terms = describe_loan(&serde_json::from_value(agreement).map_err(malformed)?, row)?;
+            self.terms =
+                describe_loan(&serde_json::from_value(agreement).map_err(malformed)?, row)?;
         }
         self.terms.extend(
-            row.try_get::<_, Option<String>>("linked")?.map(|linked| ("linked_account".to_owned(), linked)),
+            row.try_get::<_, Option<String>>("linked")?
+                .map(|linked| ("linked_account".to_owned(), linked)),
         );
         Ok(())
     }
@@ -147,16 +180,23 @@ impl StoredAccount {
     /// The account as a record.
     pub(super) fn describe(&self) -> Result<Fields, Failure> {
         let (mut record, row) = (self.terms.clone(), &self.row);
-        for name in ["customer", "member", "branch", "product", "currency", "state"] {
+        for name in [
+            "customer", "member", "branch", "product", "currency", "state",
+        ] {
             record.insert(name.to_owned(), row.try_get(name)?);
         }
         record.insert(
             "number".to_owned(),
-            row.try_get::<_, Option<String>>("legacy_number")?.unwrap_or_default(),
+            row.try_get::<_, Option<String>>("legacy_number")?
+                .unwrap_or_default(),
         );
         // The limit of a loan is its principal.
         let is_managed: bool = row.try_get("is_managed")?;
-        let limit = if is_managed { 0 } else { -row.try_get::<_, i64>("limit_minor")? };
+        let limit = if is_managed {
+            0
+        } else {
+            -row.try_get::<_, i64>("limit_minor")?
+        };
         for (name, minor) in [
             ("balance", self.position.balance),
             ("accrued_interest", self.position.accrued),
@@ -176,28 +216,51 @@ pub(super) fn posting(
     mut legs: Vec<Leg>,
 ) -> Option<NewPosting> {
     legs.retain(|leg| leg.amount.minor != 0);
-    let amount =
-        Money::new(legs.iter().map(|leg| leg.amount.minor.max(0)).sum(), legs.first()?.amount.currency);
-    Some(NewPosting { legs, ..NewPosting::new(Uuid::now_v7(), kind, account, amount, text) })
+    let amount = Money::new(
+        legs.iter().map(|leg| leg.amount.minor.max(0)).sum(),
+        legs.first()?.amount.currency,
+    );
+    Some(NewPosting {
+        legs,
+        ..NewPosting::new(Uuid::now_v7(), kind, account, amount, text)
+    })
 }
 
 /// Writes postings on accounts that the transaction has exclusively.
 pub(super) async fn post(tx: &Transaction, postings: Vec<NewPosting>) -> Result<(), Failure> {
-    let entries =
-        i64::try_from(postings.iter().map(|posting| posting.legs.len()).sum::<usize>()).unwrap_or(i64::MAX);
+    let entries = i64::try_from(
+        postings
+            .iter()
+            .map(|posting| posting.legs.len())
+            .sum::<usize>(),
+    )
+    .unwrap_or(i64::MAX);
     if entries == 0 {
         return Ok(());
     }
-    PostingWriter::from_rows(&tx.query(ALLOCATE, &[&entries]).await?)?.post(tx, postings).await
+    PostingWriter::from_rows(&tx.query(ALLOCATE, &[&entries]).await?)?
+        .post(tx, postings)
+        .await
 }
 
 impl Booking {
     /// The general ledger keys that an event debits and credits.
     fn keys(&self, event: Event) -> Result<[String; 2], Failure> {
-        let (entity, class) = (booking_entity(&self.member, &self.branch)?, product_class(&self.product));
-        let entries =
-            accounting_rules()?.mapping.entries(event, &entity, &class, None, Money::new(1, self.currency));
-        Ok(entries.map_err(|error| internal_error(&error))?.each_ref().map(entry_gl_key))
+        let (entity, class) = (
+            booking_entity(&self.member, &self.branch)?,
+            product_class(&self.product),
+        );
+        let entries = accounting_rules()?.mapping.entries(
+            event,
+            &entity,
+            &class,
+            None,
+            Money::new(1, self.currency),
+        );
+        Ok(entries
+            .map_err(|error| internal_error(&error))?
+            .each_ref()
+            .map(entry_gl_key))
     }
 
     /// The postings that take an account from `old` to `new`, against the general ledger code `counter`.
@@ -207,13 +270,25 @@ impl Booking {
         account: &str,
         (old, new): (Position, Position),
     ) -> Result<impl Iterator<Item = NewPosting> + use<>, Failure> {
-        let Self { member, branch, product, currency } = self;
+        let Self {
+            member,
+            branch,
+            product,
+            currency,
+        } = self;
         let money = |minor| Money::new(minor, *currency);
         let (balance, accrued) = (new.balance - old.balance, new.accrued - old.accrued);
         let default_gl = Some(account_gl_key(&format!("{member}/{branch}/{product}"))?);
         let mut legs = vec![
-            Leg { balance_after: Some(new.balance), default_gl, ..Leg::internal(account, money(balance)) },
-            Leg::general(format!("{member}/{branch}/{counter}"), money(-balance - accrued)),
+            Leg {
+                balance_after: Some(new.balance),
+                default_gl,
+                ..Leg::internal(account, money(balance))
+            },
+            Leg::general(
+                format!("{member}/{branch}/{counter}"),
+                money(-balance - accrued),
+            ),
         ];
         let overdraft = new.overdraft - old.overdraft;
         if overdraft != 0 {
@@ -234,7 +309,10 @@ impl Booking {
                 kind,
                 BANK,
                 import,
-                vec![Leg::general(debit, money(-minor)), Leg::general(credit, money(minor))],
+                vec![
+                    Leg::general(debit, money(-minor)),
+                    Leg::general(credit, money(minor)),
+                ],
             ))
         };
         let postings = [
@@ -244,7 +322,11 @@ impl Booking {
                 Event::DepositInterestAccrued,
                 new.adjustment - old.adjustment,
             )?,
-            expense(PostingKind::Provision, Event::LoanImpaired, new.allowance - old.allowance)?,
+            expense(
+                PostingKind::Provision,
+                Event::LoanImpaired,
+                new.allowance - old.allowance,
+            )?,
         ];
         Ok(postings.into_iter().flatten())
     }

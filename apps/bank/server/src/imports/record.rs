@@ -18,9 +18,15 @@ pub(crate) struct Record<'a>(pub(crate) &'a Fields);
 
 impl<'a> Record<'a> {
     pub(super) fn allow(self, names: &[&[&str]]) -> Parsed<()> {
-        let unknown = self.0.keys().find(|name| !names.iter().any(|names| names.contains(&name.as_str())));
+        let unknown = self
+            .0
+            .keys()
+            .find(|name| !names.iter().any(|names| names.contains(&name.as_str())));
         unknown.map_or(Ok(()), |name| {
-            Err(format!("{name}: unknown field; expected {}", names.concat().join(", ")))
+            Err(format!(
+                "{name}: unknown field; expected {}",
+                names.concat().join(", ")
+            ))
         })
     }
 
@@ -34,11 +40,17 @@ impl<'a> Record<'a> {
     }
 
     pub(super) fn text_or(self, name: &str, default: &'a str) -> Parsed<&'a str> {
-        if self.0.contains_key(name) { self.text(name) } else { Ok(default) }
+        if self.0.contains_key(name) {
+            self.text(name)
+        } else {
+            Ok(default)
+        }
     }
 
     pub(super) fn parse<T: FromStr>(self, name: &str, expected: &str) -> Parsed<T> {
-        self.text(name)?.parse().map_err(|_| format!("{name}: must be {expected}"))
+        self.text(name)?
+            .parse()
+            .map_err(|_| format!("{name}: must be {expected}"))
     }
 
     pub(super) fn currency(self) -> Parsed<Currency> {
@@ -52,7 +64,9 @@ impl<'a> Record<'a> {
             .map(|money| money.minor)
             .filter(|minor| (-AMOUNT_MINOR_MAX..=AMOUNT_MINOR_MAX).contains(minor));
         minor.ok_or_else(|| {
-            format!("{name}: must be a decimal within the currency's precision and 10^15 minor units")
+            format!(
+                "{name}: must be a decimal within the currency's precision and 10^15 minor units"
+            )
         })
     }
 
@@ -64,7 +78,8 @@ impl<'a> Record<'a> {
     }
 
     pub(super) fn number(self, name: &str) -> Parsed<&'a str> {
-        input::legacy_number(self.text(name)?).map_err(|problem| format!("{name}: {}", problem.detail))
+        input::legacy_number(self.text(name)?)
+            .map_err(|problem| format!("{name}: {}", problem.detail))
     }
 
     /// The bank's number of the customer's legacy account in the field `name`.
@@ -73,7 +88,8 @@ impl<'a> Record<'a> {
     pub(super) fn account(self, import: &str, name: &str) -> Parsed<AccountNumber> {
         let customer = self.customer()?;
         let hash = u128::from_be_bytes(digest(&[import, customer, self.number(name)?]));
-        let serial = SERIAL_LIMIT / 2 + u64::try_from(hash >> 64).unwrap_or_default() % (SERIAL_LIMIT / 2);
+        let serial =
+            SERIAL_LIMIT / 2 + u64::try_from(hash >> 64).unwrap_or_default() % (SERIAL_LIMIT / 2);
         AccountNumber::new(slot_of(customer.as_bytes()), serial)
             .ok_or_else(|| format!("{name}: is out of range"))
     }
@@ -92,7 +108,10 @@ pub(super) fn accepted<R, T>(
     mut parse: impl FnMut(R) -> Parsed<T>,
 ) -> Vec<(usize, T)> {
     let each = |(index, record)| {
-        parse(record).map(|value| (index, value)).map_err(|reason| result.rejected.insert(index, reason)).ok()
+        parse(record)
+            .map(|value| (index, value))
+            .map_err(|reason| result.rejected.insert(index, reason))
+            .ok()
     };
     records.into_iter().filter_map(each).collect()
 }
@@ -110,7 +129,10 @@ pub(super) fn decimal(minor: i64, currency: Currency) -> String {
 }
 
 pub(super) fn fields<const N: usize>(pairs: [(&str, String); N]) -> Fields {
-    pairs.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+    pairs
+        .into_iter()
+        .map(|(name, value)| (name.to_owned(), value))
+        .collect()
 }
 
 /// The records of one request, all of one type and routed to this unit.
@@ -130,7 +152,11 @@ impl<'a> Records<'a> {
     pub(super) fn keys<T: ToString>(&self, key: impl Fn(Record<'a>) -> Parsed<T>) -> Vec<String> {
         self.all
             .iter()
-            .map(|record| key(Record(record)).map(|key| key.to_string()).unwrap_or_default())
+            .map(|record| {
+                key(Record(record))
+                    .map(|key| key.to_string())
+                    .unwrap_or_default()
+            })
             .collect()
     }
 }

@@ -25,11 +25,19 @@ fn new(name: &str, key: &[&str], route_by: &str) -> RecordType {
 pub(crate) fn describe() -> Vec<RecordType> {
     let refers = |kind: &str, key: &[&str]| BTreeMap::from([(kind.to_owned(), names(key))]);
     let own_number = fields(
-        [("number", "number"), ("account", "number"), ("customer", "customer")]
-            .map(|(to, from)| (to, from.to_owned())),
+        [
+            ("number", "number"),
+            ("account", "number"),
+            ("customer", "customer"),
+        ]
+        .map(|(to, from)| (to, from.to_owned())),
     );
-    let groupings: [&[&str]; 4] =
-        [&["currency"], &["member", "currency"], &["member", "branch", "currency"], &["product", "currency"]];
+    let groupings: [&[&str]; 4] = [
+        &["currency"],
+        &["member", "currency"],
+        &["member", "branch", "currency"],
+        &["product", "currency"],
+    ];
     let account = |name: &str, references| RecordType {
         amounts: names(&["balance", "accrued_interest"]),
         numbers: names(&["overdraft_limit", "rate", "months", "instalments"]),
@@ -41,7 +49,10 @@ pub(crate) fn describe() -> Vec<RecordType> {
     vec![
         new("customer", &["customer"], "customer"),
         account("account", refers("customer", &["customer"])),
-        account("time-deposit", refers("account", &["customer", "linked_account"])),
+        account(
+            "time-deposit",
+            refers("account", &["customer", "linked_account"]),
+        ),
         account("loan", refers("account", &["customer", "linked_account"])),
         RecordType {
             amounts: names(&["amount"]),
@@ -53,18 +64,28 @@ pub(crate) fn describe() -> Vec<RecordType> {
             references: refers("account", &["customer", "account"]),
             ..new("number", &["number"], "number")
         },
-        RecordType { role: RecordRole::Transient, ..new("request", &["number", "key"], "number") },
+        RecordType {
+            role: RecordRole::Transient,
+            ..new("request", &["number", "key"], "number")
+        },
         RecordType {
             role: RecordRole::Total,
             amounts: names(&["balance"]),
             groupings: vec![names(&["code", "currency"])],
-            ..new("ledger", &["member", "branch", "code", "currency"], "member")
+            ..new(
+                "ledger",
+                &["member", "branch", "code", "currency"],
+                "member",
+            )
         },
     ]
 }
 
 pub(crate) fn unknown(kind: &str) -> Failure {
-    Failure::rejected(Code::RequestInvalid, format!("type: the bank has no record type \"{kind:.40}\""))
+    Failure::rejected(
+        Code::RequestInvalid,
+        format!("type: the bank has no record type \"{kind:.40}\""),
+    )
 }
 
 /// Stores the valid records.
@@ -83,7 +104,10 @@ pub(crate) async fn load(tx: &Transaction, records: &Records<'_>) -> Result<Batc
 }
 
 /// Reads what the tables that serve customers hold under each record's key.
-pub(crate) async fn lookup(tx: &Transaction, records: &Records<'_>) -> Result<Vec<Option<Fields>>, Failure> {
+pub(crate) async fn lookup(
+    tx: &Transaction,
+    records: &Records<'_>,
+) -> Result<Vec<Option<Fields>>, Failure> {
     match records.kind {
         "customer" => customers::lookup(tx, records).await,
         "account" | "time-deposit" | "loan" => accounts::lookup(tx, records).await,

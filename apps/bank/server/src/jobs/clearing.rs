@@ -59,7 +59,8 @@ pub(crate) async fn run(
             Ok(progress) => poll.after(progress == Progress::Done),
             Err(error) => {
                 let unit = unit.unit().name();
-                if let RoundError::Ledger(Failure::Internal { .. } | Failure::Rejected(_)) = &error {
+                if let RoundError::Ledger(Failure::Internal { .. } | Failure::Rejected(_)) = &error
+                {
                     tracing::error!(%unit, error = &error as &dyn std::error::Error, "clearing failed");
                 } else {
                     tracing::debug!(%unit, %error, "clearing will retry");
@@ -106,15 +107,27 @@ async fn process(
     inbound: &InboundMessage,
 ) -> Result<(), RoundError> {
     let other = |faults: &MessageErrors| {
-        faults.listed().iter().any(|fault| fault.code == MessageErrorCode::MessageUnexpected)
+        faults
+            .listed()
+            .iter()
+            .any(|fault| fault.code == MessageErrorCode::MessageUnexpected)
     };
     match status::read_pacs002(&inbound.message) {
         Ok(report) => settle_all(unit, &report).await?,
         Err(faults) if other(&faults) => {
-            let response = credit_all(unit, bank, resolver, &inbound.message, read(&inbound.message)).await?;
+            let response = credit_all(
+                unit,
+                bank,
+                resolver,
+                &inbound.message,
+                read(&inbound.message),
+            )
+            .await?;
             config.system.send(unit.unit().name(), response).await?;
         }
-        Err(faults) => tracing::error!(%faults, "cannot parse a status report from the clearing system"),
+        Err(faults) => {
+            tracing::error!(%faults, "cannot parse a status report from the clearing system")
+        }
     }
     Ok(())
 }

@@ -83,7 +83,11 @@ impl TransactionBody for AggregateChunk {
         }
         // Write last, because event readers and end-of-day workers wait for writers.
         let (before, last) = (self.0.start() - 1, self.0.end());
-        if tx.query_opt(ADVANCE_WATERMARK, &[&before, last]).await?.is_none() {
+        if tx
+            .query_opt(ADVANCE_WATERMARK, &[&before, last])
+            .await?
+            .is_none()
+        {
             // Another instance did this just before it lost the unit.
             return Ok(());
         }

@@ -32,7 +32,9 @@ pub(crate) async fn expire(unit: UnitContext) {
                 let error = &failure as &dyn std::error::Error;
                 tracing::error!(unit = %unit.unit().name(), error, "hold expiry failed");
             }
-            Err(failure) => tracing::debug!(unit = %unit.unit().name(), %failure, "hold expiry will retry"),
+            Err(failure) => {
+                tracing::debug!(unit = %unit.unit().name(), %failure, "hold expiry will retry")
+            }
         }
         tokio::time::sleep(pause).await;
     }
@@ -48,7 +50,8 @@ impl TransactionBody for Expire {
         if due.is_empty() {
             return Ok(0);
         }
-        let (mut holds, mut accounts) = (Vec::with_capacity(due.len()), Vec::with_capacity(due.len()));
+        let (mut holds, mut accounts) =
+            (Vec::with_capacity(due.len()), Vec::with_capacity(due.len()));
         for row in &due {
             holds.push(row.try_get::<_, Uuid>(0)?);
             accounts.push(row.try_get::<_, String>(1)?);

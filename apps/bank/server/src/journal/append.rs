@@ -32,7 +32,10 @@ const CUSTOMER: &str = "
 
 /// The actor recorded for background jobs.
 pub(crate) fn system_actor() -> Actor {
-    Actor { id: "bank".into(), role: "program".into() }
+    Actor {
+        id: "bank".into(),
+        role: "program".into(),
+    }
 }
 
 /// Journals account state changes made by the bank itself.
@@ -50,7 +53,10 @@ pub(crate) async fn record_system_change(
             kind: "account".into(),
             object: account.clone(),
             before: None,
-            after: snapshot(tx, "account", account).await?.as_ref().map(state_text),
+            after: snapshot(tx, "account", account)
+                .await?
+                .as_ref()
+                .map(state_text),
             approval: None,
         });
     }
@@ -58,7 +64,11 @@ pub(crate) async fn record_system_change(
 }
 
 /// The current state of an account or customer. Other objects have append-only tables and need no snapshot.
-pub(crate) async fn snapshot(tx: &Transaction, kind: &str, object: &str) -> Result<Option<Value>, Failure> {
+pub(crate) async fn snapshot(
+    tx: &Transaction,
+    kind: &str,
+    object: &str,
+) -> Result<Option<Value>, Failure> {
     let sql = match kind {
         "account" => ACCOUNT,
         "customer" => CUSTOMER,
@@ -82,14 +92,25 @@ pub(crate) async fn append(tx: &Transaction, events: Vec<JournalAction>) -> Resu
     if events.is_empty() {
         return Ok(());
     }
-    let [_, head] = tx.batch(&[BoundStatement::new(LOCK, &[]), BoundStatement::new(HEAD, &[])]).await?;
-    let head = head.first().ok_or_else(|| Failure::internal("the journal ID is missing"))?;
+    let [_, head] = tx
+        .batch(&[
+            BoundStatement::new(LOCK, &[]),
+            BoundStatement::new(HEAD, &[]),
+        ])
+        .await?;
+    let head = head
+        .first()
+        .ok_or_else(|| Failure::internal("the journal ID is missing"))?;
     let id = JournalId::new(head.try_get::<_, &str>("id")?);
     let id = id.ok_or_else(|| Failure::internal("the journal ID is malformed"))?;
     let mut chain = match head.try_get::<_, Option<i64>>("number")? {
-        Some(_) => {
-            Chain::resume(id, Checkpoint { number: number(head, "number")?, digest: digest(head, "digest")? })
-        }
+        Some(_) => Chain::resume(
+            id,
+            Checkpoint {
+                number: number(head, "number")?,
+                digest: digest(head, "digest")?,
+            },
+        ),
         None => Chain::begin(id),
     };
     for event in events {
@@ -102,9 +123,22 @@ pub(crate) async fn append(tx: &Transaction, events: Vec<JournalAction>) -> Resu
 }
 
 async fn add(tx: &Transaction, record: &Record) -> Result<(), Failure> {
-    let number = i64::try_from(record.number).map_err(|_| Failure::internal("the journal is full"))?;
-    let (previous, digest) = (record.previous.as_bytes().as_slice(), record.digest.as_bytes().as_slice());
-    let JournalAction { actor: who, at, name: what, kind, object, before, after, approval } = &record.action;
+    let number =
+        i64::try_from(record.number).map_err(|_| Failure::internal("the journal is full"))?;
+    let (previous, digest) = (
+        record.previous.as_bytes().as_slice(),
+        record.digest.as_bytes().as_slice(),
+    );
+    let JournalAction {
+        actor: who,
+        at,
+        name: what,
+        kind,
+        object,
+        before,
+        after,
+        approval,
+    } = &record.action;
     let approved_by = approval.as_ref().map(|approval| &approval.by.id);
     let approved_role = approval.as_ref().map(|approval| &approval.by.role);
     let approved_at = approval.as_ref().map(|approval| approval.at);
@@ -138,5 +172,7 @@ pub(super) fn number(row: &Row, column: &str) -> Result<u64, Failure> {
 
 pub(super) fn digest(row: &Row, column: &str) -> Result<Digest, Failure> {
     let bytes = row.try_get::<_, &[u8]>(column)?.try_into();
-    bytes.map(Digest::from_bytes).map_err(|_| Failure::internal("a journal digest is not 32 bytes long"))
+    bytes
+        .map(Digest::from_bytes)
+        .map_err(|_| Failure::internal("a journal digest is not 32 bytes long"))
 }

@@ -1,7 +1,8 @@
 //! Exports the business journal and verifies its hash chain incrementally.
 
 use dujiang_bank_domain::controls::journal::{
-    Actor, Approval, Checkpoint, Digest, JournalAction, JournalId, Record, Tampering, VerifiedChain, verify,
+    Actor, Approval, Checkpoint, Digest, JournalAction, JournalId, Record, Tampering,
+    VerifiedChain, verify,
 };
 use dujiang_sdk::{Failure, Transaction, TransactionBody, UnitContext};
 use jiff::Timestamp;
@@ -48,9 +49,11 @@ struct Approved {
 impl JournalLine {
     fn from_row(row: &Row) -> Result<Self, Failure> {
         let approved = match row.try_get("approved_by")? {
-            Some(by) => {
-                Some(Approved { by, role: row.try_get("approved_role")?, at: row.try_get("approved_at")? })
-            }
+            Some(by) => Some(Approved {
+                by,
+                role: row.try_get("approved_role")?,
+                at: row.try_get("approved_at")?,
+            }),
             None => None,
         };
         Ok(Self {
@@ -88,7 +91,10 @@ impl JournalLine {
             previous: digest(&self.previous),
             digest: digest(&self.digest),
             action: JournalAction {
-                actor: Actor { id: self.actor, role: self.role },
+                actor: Actor {
+                    id: self.actor,
+                    role: self.role,
+                },
                 at: self.at,
                 name: self.action,
                 kind: self.kind,
@@ -96,7 +102,10 @@ impl JournalLine {
                 before: self.before,
                 after: self.after,
                 approval: self.approved.map(|approved| Approval {
-                    by: Actor { id: approved.by, role: approved.role },
+                    by: Actor {
+                        id: approved.by,
+                        role: approved.role,
+                    },
                     at: approved.at,
                 }),
             },
@@ -111,13 +120,20 @@ struct Read {
 impl TransactionBody for Read {
     type Output = Vec<JournalLine>;
     async fn run(&self, tx: &Transaction) -> Result<Vec<JournalLine>, Failure> {
-        tx.query(READ, &[&self.after, &PAGE_SIZE]).await?.iter().map(JournalLine::from_row).collect()
+        tx.query(READ, &[&self.after, &PAGE_SIZE])
+            .await?
+            .iter()
+            .map(JournalLine::from_row)
+            .collect()
     }
 }
 
 /// Reads up to 1,000 records after sequence number `after`; empty at the end.
 pub async fn journal_lines(unit: &UnitContext, after: u64) -> Result<Vec<JournalLine>, Failure> {
-    unit.read(&Read { after: i64::try_from(after).unwrap_or(i64::MAX) }).await
+    unit.read(&Read {
+        after: i64::try_from(after).unwrap_or(i64::MAX),
+    })
+    .await
 }
 
 /// Parses a checkpoint: `JOURNAL:NUMBER:DIGEST`.
@@ -126,8 +142,12 @@ pub fn journal_checkpoint(text: &str) -> Result<(String, Checkpoint), String> {
     let [journal, number, digest] = parts.as_slice() else {
         return Err("a checkpoint must have the form JOURNAL:NUMBER:DIGEST".into());
     };
-    let number = number.parse().map_err(|_| format!("invalid record number {number:?}"))?;
-    let digest = digest.parse::<Digest>().map_err(|error| error.to_string())?;
+    let number = number
+        .parse()
+        .map_err(|_| format!("invalid record number {number:?}"))?;
+    let digest = digest
+        .parse::<Digest>()
+        .map_err(|error| error.to_string())?;
     Ok(((*journal).to_owned(), Checkpoint { number, digest }))
 }
 
@@ -136,7 +156,10 @@ struct Name;
 impl TransactionBody for Name {
     type Output = String;
     async fn run(&self, tx: &Transaction) -> Result<String, Failure> {
-        Ok(tx.query_one("SELECT id FROM journal_id", &[]).await?.try_get("id")?)
+        Ok(tx
+            .query_one("SELECT id FROM journal_id", &[])
+            .await?
+            .try_get("id")?)
     }
 }
 
@@ -157,7 +180,11 @@ pub struct JournalVerifier {
 impl JournalVerifier {
     /// Starts with the journal's ID, if known, and trusted checkpoints. Those of other journals are ignored.
     pub fn new(journal: Option<String>, checkpoints: Vec<(String, Checkpoint)>) -> Self {
-        Self { journal: journal.and_then(JournalId::new), head: None, checkpoints }
+        Self {
+            journal: journal.and_then(JournalId::new),
+            head: None,
+            checkpoints,
+        }
     }
 
     /// The number of the last verified record.
@@ -176,18 +203,31 @@ impl JournalVerifier {
 
     /// Verifies the next records.
     pub fn verify_next(&mut self, lines: Vec<JournalLine>) -> Result<(), Tampering> {
-        let Some(first) = lines.first() else { return Ok(()) };
+        let Some(first) = lines.first() else {
+            return Ok(());
+        };
         let place = self.last_number() + 1;
         let journal = match &self.journal {
             Some(journal) => journal.clone(),
-            None => JournalId::new(first.journal.as_str()).ok_or(Tampering::Changed { position: place })?,
+            None => JournalId::new(first.journal.as_str())
+                .ok_or(Tampering::Changed { position: place })?,
         };
-        if let Some(at) = lines.iter().position(|line| line.journal != journal.as_str()) {
-            return Err(Tampering::Inserted { position: place + at as u64 });
+        if let Some(at) = lines
+            .iter()
+            .position(|line| line.journal != journal.as_str())
+        {
+            return Err(Tampering::Inserted {
+                position: place + at as u64,
+            });
         }
         let records: Vec<Record> = lines.into_iter().map(JournalLine::record).collect();
         let last = records.last().map_or(0, |record| record.number);
-        let intact = verify(&journal, self.head, &records, &self.checkpoints_through(&journal, last))?;
+        let intact = verify(
+            &journal,
+            self.head,
+            &records,
+            &self.checkpoints_through(&journal, last),
+        )?;
         self.head = Some(intact.head);
         self.journal = Some(journal);
         Ok(())
@@ -198,17 +238,36 @@ impl JournalVerifier {
     pub fn finish(self) -> Result<Option<(String, VerifiedChain)>, Tampering> {
         let (Some(journal), Some(head)) = (&self.journal, self.head) else {
             // If the journal ID is unknown, any checkpoint implies missing records.
-            let own = |name: &str| self.journal.as_ref().is_none_or(|journal| journal.as_str() == name);
-            let lost =
-                self.checkpoints.iter().filter(|(name, _)| own(name)).map(|(_, known)| known.number).max();
+            let own = |name: &str| {
+                self.journal
+                    .as_ref()
+                    .is_none_or(|journal| journal.as_str() == name)
+            };
+            let lost = self
+                .checkpoints
+                .iter()
+                .filter(|(name, _)| own(name))
+                .map(|(_, known)| known.number)
+                .max();
             let lost = lost.filter(|number| *number > 0);
-            return lost.map_or(Ok(None), |checkpoint| Err(Tampering::Truncated { last: 0, checkpoint }));
+            return lost.map_or(Ok(None), |checkpoint| {
+                Err(Tampering::Truncated {
+                    last: 0,
+                    checkpoint,
+                })
+            });
         };
         let known = self.checkpoints_through(journal, u64::MAX);
         verify(journal, Some(head), &[], &known)?;
         let proven = known.iter().map(|known| known.number).max().unwrap_or(0);
         let name = format!("{}:{}:{}", journal.as_str(), head.number, head.digest);
-        Ok(Some((name, VerifiedChain { head, unproven: head.number - proven })))
+        Ok(Some((
+            name,
+            VerifiedChain {
+                head,
+                unproven: head.number - proven,
+            },
+        )))
     }
 }
 
@@ -222,7 +281,10 @@ mod tests {
         let mut chain = Chain::begin(JournalId::new(journal).unwrap());
         let record = |number| {
             let act = JournalAction {
-                actor: Actor { id: "0001/li".into(), role: "teller".into() },
+                actor: Actor {
+                    id: "0001/li".into(),
+                    role: "teller".into(),
+                },
                 at: Timestamp::from_second(1_797_000_000).unwrap(),
                 name: "block".into(),
                 kind: "account".into(),
@@ -257,7 +319,10 @@ mod tests {
         size: usize,
         known: &[&str],
     ) -> Result<Option<(String, VerifiedChain)>, Tampering> {
-        let known = known.iter().map(|text| journal_checkpoint(text).unwrap()).collect();
+        let known = known
+            .iter()
+            .map(|text| journal_checkpoint(text).unwrap())
+            .collect();
         let mut verifier = JournalVerifier::new(Some("a".into()), known);
         for chunk in lines.chunks(size) {
             verifier.verify_next(chunk.to_vec())?;
@@ -278,15 +343,39 @@ mod tests {
         assert_eq!(other, Ok(None), "of another journal");
         for size in 1..11 {
             let (again, intact) = check(&all, size, &[&last]).unwrap().unwrap();
-            assert_eq!((again.as_str(), intact.unproven), (last.as_str(), 0), "{size}");
+            assert_eq!(
+                (again.as_str(), intact.unproven),
+                (last.as_str(), 0),
+                "{size}"
+            );
             let cut = check(&all[..9], size, &[&last]);
-            assert_eq!(cut, Err(Tampering::Truncated { last: 9, checkpoint: 10 }), "{size}");
+            assert_eq!(
+                cut,
+                Err(Tampering::Truncated {
+                    last: 9,
+                    checkpoint: 10
+                }),
+                "{size}"
+            );
             let mut changed = all.clone();
             changed[4].object = "6".into();
-            assert_eq!(check(&changed, size, &[&last]), Err(Tampering::Changed { position: 5 }), "{size}");
+            assert_eq!(
+                check(&changed, size, &[&last]),
+                Err(Tampering::Changed { position: 5 }),
+                "{size}"
+            );
         }
-        assert_eq!(check(&[], 1, &[&last]), Err(Tampering::Truncated { last: 0, checkpoint: 10 }));
-        assert_eq!(check(&lines("b", 1), 1, &[]), Err(Tampering::Inserted { position: 1 }));
+        assert_eq!(
+            check(&[], 1, &[&last]),
+            Err(Tampering::Truncated {
+                last: 0,
+                checkpoint: 10
+            })
+        );
+        assert_eq!(
+            check(&lines("b", 1), 1, &[]),
+            Err(Tampering::Inserted { position: 1 })
+        );
     }
 
     #[test]

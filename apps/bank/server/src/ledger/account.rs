@@ -52,7 +52,9 @@ pub(crate) struct LockedAccount {
 }
 
 fn parse_status(name: &str) -> Result<Lifecycle, Failure> {
-    let known = Lifecycle::ALL.into_iter().find(|status| status.name() == name);
+    let known = Lifecycle::ALL
+        .into_iter()
+        .find(|status| status.name() == name);
     known.ok_or_else(|| Failure::internal("an account has an unknown state"))
 }
 
@@ -73,7 +75,10 @@ impl LockedAccount {
             blocks,
             restrictions: None,
             conditions: has_conditions.then(Box::default),
-            owner: Owner { customer: row.try_get(8)?, member: row.try_get(10)? },
+            owner: Owner {
+                customer: row.try_get(8)?,
+                member: row.try_get(10)?,
+            },
             gl_key: account_gl_key(row.try_get(9)?)?,
             is_fenced: row.try_get(11)?,
             holder: row.try_get(12)?,
@@ -85,8 +90,10 @@ impl LockedAccount {
         if self.currency == currency {
             return Ok(());
         }
-        let detail =
-            format!("{} is denominated in {}, but the amount is in {currency}", self.number, self.currency);
+        let detail = format!(
+            "{} is denominated in {}, but the amount is in {currency}",
+            self.number, self.currency
+        );
         Err(Problem::new(BankCode::CurrencyMismatch, detail))
     }
 
@@ -95,7 +102,10 @@ impl LockedAccount {
         if name.is_none_or(|name| is_same_name(name, &self.holder)) {
             return Ok(());
         }
-        Err(Problem::new(BankCode::NameMismatch, format!("{} is held under another name", self.number)))
+        Err(Problem::new(
+            BankCode::NameMismatch,
+            format!("{} is held under another name", self.number),
+        ))
     }
 
     /// Debits the available balance. Errors omit the balance, because the account may not be the caller's.
@@ -120,7 +130,11 @@ impl LockedAccount {
         self.debit_above_minimum(AccountAction::Debit, minor)
     }
 
-    fn debit_above_minimum(&mut self, operation: AccountAction, minor: i64) -> Result<Leg, Problem> {
+    fn debit_above_minimum(
+        &mut self,
+        operation: AccountAction,
+        minor: i64,
+    ) -> Result<Leg, Problem> {
         if let Some(conditions) = &self.conditions {
             conditions.check_minimum(self.number, self.balance_minor, self.held_minor, minor)?;
         }
@@ -167,8 +181,13 @@ impl LockedAccount {
             return Ok(None);
         }
         // Fail closed if the restrictions were not loaded.
-        let restrictions = self.restrictions.as_ref().ok_or_else(|| self.not_permitted())?;
-        restrictions.blocked_minor(self.status, operation).map_err(|_| self.not_permitted())
+        let restrictions = self
+            .restrictions
+            .as_ref()
+            .ok_or_else(|| self.not_permitted())?;
+        restrictions
+            .blocked_minor(self.status, operation)
+            .map_err(|_| self.not_permitted())
     }
 
     /// True if restrictions must be loaded.
@@ -183,8 +202,10 @@ impl LockedAccount {
 
     /// The domain's view of the state and blocks.
     pub(crate) fn state(&self) -> AccountState {
-        let blocks =
-            self.restrictions.as_ref().map_or_else(Vec::new, |restrictions| restrictions.blocks.clone());
+        let blocks = self
+            .restrictions
+            .as_ref()
+            .map_or_else(Vec::new, |restrictions| restrictions.blocks.clone());
         AccountState::from_parts(self.status, blocks)
     }
 
@@ -194,7 +215,10 @@ impl LockedAccount {
         if let Some(conditions) = &self.conditions {
             conditions.check(self.number, self.balance_minor, self.held_minor, minor)?;
         }
-        let after = self.balance_minor.checked_add(minor).filter(|after| *after <= BALANCE_MINOR_MAX);
+        let after = self
+            .balance_minor
+            .checked_add(minor)
+            .filter(|after| *after <= BALANCE_MINOR_MAX);
         let after = after.ok_or_else(|| {
             Problem::new(
                 BankCode::AmountInvalid,
@@ -206,16 +230,23 @@ impl LockedAccount {
 
     /// Debits a loan account up to its limit, ignoring its customer-facing blocks.
     pub(crate) fn disburse(&mut self, minor: i64) -> Result<Leg, Problem> {
-        let after = self.balance_minor.checked_sub(minor).filter(|after| *after >= self.limit_minor);
+        let after = self
+            .balance_minor
+            .checked_sub(minor)
+            .filter(|after| *after >= self.limit_minor);
         let after = after.ok_or_else(|| {
-            Problem::new(BankCode::LimitExceeded, format!("{} would owe more than its limit", self.number))
+            Problem::new(
+                BankCode::LimitExceeded,
+                format!("{} would owe more than its limit", self.number),
+            )
         })?;
         Ok(self.apply(-minor, after))
     }
 
     /// Reverses a debit. The maximum balance does not apply.
     pub(crate) fn reverse_in(&mut self, minor: i64) -> Result<Leg, Failure> {
-        self.blocked_minor(AccountAction::ReversalIn).map_err(Failure::Rejected)?;
+        self.blocked_minor(AccountAction::ReversalIn)
+            .map_err(Failure::Rejected)?;
         self.force_credit(minor)
     }
 
@@ -229,7 +260,10 @@ impl LockedAccount {
     fn not_permitted(&self) -> Problem {
         Problem::new(
             BankCode::AccountBlocked,
-            format!("the state of {} does not permit this operation", self.number),
+            format!(
+                "the state of {} does not permit this operation",
+                self.number
+            ),
         )
     }
 
@@ -274,25 +308,41 @@ mod tests {
     use super::*;
 
     fn code(leg: Result<Leg, Problem>) -> Result<i64, BankCode> {
-        leg.map(|leg| leg.balance_after.unwrap()).map_err(|problem| BankCode::parse(&problem.code).unwrap())
+        leg.map(|leg| leg.balance_after.unwrap())
+            .map_err(|problem| BankCode::parse(&problem.code).unwrap())
     }
 
     #[test]
     fn enforces_limit_and_range() {
         let held = |balance, limit| test_account(1, balance, limit);
         assert_eq!(code(held(10, 0).debit(10)), Ok(0));
-        assert_eq!(code(held(10, 0).debit(11)), Err(BankCode::InsufficientFunds));
+        assert_eq!(
+            code(held(10, 0).debit(11)),
+            Err(BankCode::InsufficientFunds)
+        );
         assert_eq!(code(held(10, -5).debit(15)), Ok(-5));
-        assert_eq!(code(held(i64::MIN, i64::MIN).debit(1)), Err(BankCode::InsufficientFunds));
-        assert_eq!(code(held(BALANCE_MINOR_MAX - 1, 0).credit(1)), Ok(BALANCE_MINOR_MAX));
-        assert_eq!(code(held(BALANCE_MINOR_MAX, 0).credit(1)), Err(BankCode::AmountInvalid));
+        assert_eq!(
+            code(held(i64::MIN, i64::MIN).debit(1)),
+            Err(BankCode::InsufficientFunds)
+        );
+        assert_eq!(
+            code(held(BALANCE_MINOR_MAX - 1, 0).credit(1)),
+            Ok(BALANCE_MINOR_MAX)
+        );
+        assert_eq!(
+            code(held(BALANCE_MINOR_MAX, 0).credit(1)),
+            Err(BankCode::AmountInvalid)
+        );
         let back = held(BALANCE_MINOR_MAX, 0).force_credit(1).unwrap();
         assert_eq!(back.balance_after, Some(BALANCE_MINOR_MAX + 1));
     }
 
     #[test]
     fn holds_reduce_available_balance() {
-        let mut account = LockedAccount { held_minor: 4, ..test_account(1, 10, -1) };
+        let mut account = LockedAccount {
+            held_minor: 4,
+            ..test_account(1, 10, -1)
+        };
         assert_eq!(code(account.debit(8)), Err(BankCode::InsufficientFunds));
         assert_eq!(code(account.debit(7)), Ok(3));
         assert_eq!(code(account.credit(1)), Ok(4));
@@ -311,7 +361,11 @@ mod tests {
             (Lifecycle::Closed, 0, false, false),
         ];
         for (status, blocks, debit, credit) in cases {
-            let fresh = LockedAccount { status, blocks, ..test_account(1, 10, 0) };
+            let fresh = LockedAccount {
+                status,
+                blocks,
+                ..test_account(1, 10, 0)
+            };
             let allowed = |leg: Result<Leg, Problem>| match leg {
                 Ok(_) => true,
                 Err(problem) => {
@@ -319,8 +373,16 @@ mod tests {
                     false
                 }
             };
-            assert_eq!(allowed(fresh.clone().debit(1)), debit, "{status:?} {blocks}");
-            assert_eq!(allowed(fresh.clone().credit(1)), credit, "{status:?} {blocks}");
+            assert_eq!(
+                allowed(fresh.clone().debit(1)),
+                debit,
+                "{status:?} {blocks}"
+            );
+            assert_eq!(
+                allowed(fresh.clone().credit(1)),
+                credit,
+                "{status:?} {blocks}"
+            );
         }
     }
 
@@ -328,7 +390,10 @@ mod tests {
     fn states_follow_domain_rules() {
         for status in Lifecycle::ALL {
             for operation in AccountAction::ALL {
-                let account = LockedAccount { status, ..test_account(1, 10, 0) };
+                let account = LockedAccount {
+                    status,
+                    ..test_account(1, 10, 0)
+                };
                 assert_eq!(
                     account.blocked_minor(operation).is_ok(),
                     status.permits(operation),
@@ -352,18 +417,36 @@ mod tests {
         let with = |blocks| {
             let restrictions = Restrictions::new(blocks, None, date(2026, 12, 18));
             let restrictions = Some(Box::new(restrictions));
-            LockedAccount { blocks: RESTRICTED, restrictions, held_minor: 10, ..test_account(1, 100, -50) }
+            LockedAccount {
+                blocks: RESTRICTED,
+                restrictions,
+                held_minor: 10,
+                ..test_account(1, 100, -50)
+            }
         };
         let two = with(vec![block(1, Some(30)), block(2, Some(20))]);
         assert_eq!(code(two.clone().debit(41)), Err(BankCode::AccountBlocked));
         assert_eq!(code(two.clone().debit(40)), Ok(60));
         assert_eq!(code(two.clone().credit(1)), Ok(101));
         assert_eq!(code(two.clone().close_out()), Err(BankCode::AccountBlocked));
-        assert_eq!(code(with(vec![block(1, None)]).debit(1)), Err(BankCode::AccountBlocked));
-        assert_eq!(code(with(Vec::new()).debit(140)), Ok(-40), "expired blocks have no effect");
+        assert_eq!(
+            code(with(vec![block(1, None)]).debit(1)),
+            Err(BankCode::AccountBlocked)
+        );
+        assert_eq!(
+            code(with(Vec::new()).debit(140)),
+            Ok(-40),
+            "expired blocks have no effect"
+        );
         // The restrictions were not loaded.
-        let unread = LockedAccount { restrictions: None, ..two };
-        assert_eq!(code(unread.clone().credit(1)), Err(BankCode::AccountBlocked));
+        let unread = LockedAccount {
+            restrictions: None,
+            ..two
+        };
+        assert_eq!(
+            code(unread.clone().credit(1)),
+            Err(BankCode::AccountBlocked)
+        );
         assert_eq!(code(unread.clone().debit(1)), Err(BankCode::AccountBlocked));
     }
 }

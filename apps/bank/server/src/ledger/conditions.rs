@@ -41,9 +41,17 @@ impl UsageCounters {
     pub(crate) fn on(today: Date, day: Date, row: &Row) -> Result<Self, Failure> {
         let count = |column| -> Result<u32, Failure> {
             let count: i32 = row.try_get(column)?;
-            Ok(if same_month(day, today) { count.try_into().unwrap_or(0) } else { 0 })
+            Ok(if same_month(day, today) {
+                count.try_into().unwrap_or(0)
+            } else {
+                0
+            })
         };
-        let out_minor = if day == today { row.try_get("out_minor")? } else { 0 };
+        let out_minor = if day == today {
+            row.try_get("out_minor")?
+        } else {
+            0
+        };
         Ok(Self {
             day: today,
             out_minor,
@@ -90,8 +98,10 @@ impl Conditions {
         movement_minor: i64,
     ) -> Result<(), Problem> {
         let held_minor = if movement_minor > 0 { 0 } else { held_minor };
-        let (left, out) =
-            (balance_minor.saturating_sub(held_minor), self.used.out_minor.saturating_add(held_minor));
+        let (left, out) = (
+            balance_minor.saturating_sub(held_minor),
+            self.used.out_minor.saturating_add(held_minor),
+        );
         let breach = match self.limits.check(left, movement_minor, out) {
             Ok(()) => return Ok(()),
             Err(breach) => breach,
@@ -99,7 +109,8 @@ impl Conditions {
         // Errors omit the balance, because the account may not be the caller's.
         Err(match breach {
             Breach::BalanceTooLow { .. } => {
-                let detail = format!("the balance of {account} would fall below the product's minimum");
+                let detail =
+                    format!("the balance of {account} would fall below the product's minimum");
                 Problem::new(BankCode::InsufficientFunds, detail)
             }
             Breach::BalanceTooHigh { .. } | Breach::OutOfRange => {
@@ -120,8 +131,15 @@ impl Conditions {
         held_minor: i64,
         minor: i64,
     ) -> Result<(), Problem> {
-        let limits = Limits { balance_min_minor: self.limits.balance_min_minor, ..Limits::default() };
-        Self { limits, ..Self::default() }.check(account, balance_minor, held_minor, -minor)
+        let limits = Limits {
+            balance_min_minor: self.limits.balance_min_minor,
+            ..Limits::default()
+        };
+        Self {
+            limits,
+            ..Self::default()
+        }
+        .check(account, balance_minor, held_minor, -minor)
     }
 
     /// Adds a debit to the daily total.

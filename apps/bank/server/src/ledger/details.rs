@@ -34,9 +34,13 @@ pub(crate) struct PaymentDetails {
 impl PaymentDetails {
     /// Decodes the column `details`. Without remittance information, the column `text` becomes its only line.
     pub(crate) fn from_row(row: &Row) -> Result<Self, Failure> {
-        let stored =
-            row.try_get::<_, Option<serde_json::Value>>("details")?.map(serde_json::from_value).transpose();
-        let mut details: Self = stored.map_err(|error| internal_error(&error))?.unwrap_or_default();
+        let stored = row
+            .try_get::<_, Option<serde_json::Value>>("details")?
+            .map(serde_json::from_value)
+            .transpose();
+        let mut details: Self = stored
+            .map_err(|error| internal_error(&error))?
+            .unwrap_or_default();
         if details.remittance.is_empty() {
             details.remittance = Remittance::line(row.try_get("text")?);
         }
@@ -57,10 +61,15 @@ pub(crate) fn is_same_name(stated: &str, holder: &str) -> bool {
             .flat_map(char::to_lowercase)
             .collect::<String>()
     };
-    let (is_truncated, stated, holder) =
-        (stated.chars().count() >= TRUNCATED_CHARS_MIN, key(stated), key(holder));
+    let (is_truncated, stated, holder) = (
+        stated.chars().count() >= TRUNCATED_CHARS_MIN,
+        key(stated),
+        key(holder),
+    );
     stated == holder
-        || is_truncated && 2 * stated.chars().count() >= TRUNCATED_CHARS_MIN && holder.starts_with(&stated)
+        || is_truncated
+            && 2 * stated.chars().count() >= TRUNCATED_CHARS_MIN
+            && holder.starts_with(&stated)
 }
 
 #[cfg(test)]

@@ -52,7 +52,12 @@ pub(crate) struct LockedAccounts(HashMap<AccountNumber, LockedAccount>);
 
 impl FromIterator<LockedAccount> for LockedAccounts {
     fn from_iter<T: IntoIterator<Item = LockedAccount>>(accounts: T) -> Self {
-        Self(accounts.into_iter().map(|account| (account.number, account)).collect())
+        Self(
+            accounts
+                .into_iter()
+                .map(|account| (account.number, account))
+                .collect(),
+        )
     }
 }
 
@@ -70,7 +75,10 @@ impl LockedAccounts {
     ) -> Result<(Self, PostingWriter), Failure> {
         let locked = Self::lock_any(tx, numbers, entries).await?;
         if locked.0.fenced().next().is_some() {
-            return Err(Failure::not_executed(Code::UnitUnavailable, "the account is being migrated"));
+            return Err(Failure::not_executed(
+                Code::UnitUnavailable,
+                "the account is being migrated",
+            ));
         }
         Ok(locked)
     }
@@ -89,19 +97,30 @@ impl LockedAccounts {
                 BoundStatement::new(ALLOCATE, &[&entries]),
             ])
             .await?;
-        let (mut accounts, writer) = (Self::from_rows(&accounts)?, PostingWriter::from_rows(&writer)?);
+        let (mut accounts, writer) = (
+            Self::from_rows(&accounts)?,
+            PostingWriter::from_rows(&writer)?,
+        );
         accounts.read_restrictions(tx, writer.day()).await?;
         Ok((accounts, writer))
     }
 
     /// The accounts that a legacy system owns, or is about to own. Their requests must be retried.
     pub(crate) fn fenced(&self) -> impl Iterator<Item = AccountNumber> {
-        self.0.values().filter(|account| account.is_fenced).map(|account| account.number)
+        self.0
+            .values()
+            .filter(|account| account.is_fenced)
+            .map(|account| account.number)
     }
 
     /// Returns an account, or `account.not_found`.
     pub(crate) fn get(&mut self, number: AccountNumber) -> Result<&mut LockedAccount, Problem> {
-        let missing = || Problem::new(BankCode::AccountNotFound, format!("account {number} was not found"));
+        let missing = || {
+            Problem::new(
+                BankCode::AccountNotFound,
+                format!("account {number} was not found"),
+            )
+        };
         self.0.get_mut(&number).ok_or_else(missing)
     }
 
@@ -112,12 +131,16 @@ impl LockedAccounts {
 
     /// Accounts whose restrictions must be loaded.
     pub(crate) fn restricted(&mut self) -> impl Iterator<Item = &mut LockedAccount> {
-        self.0.values_mut().filter(|account| account.is_restricted())
+        self.0
+            .values_mut()
+            .filter(|account| account.is_restricted())
     }
 
     /// Accounts that have limits or fees.
     pub(crate) fn with_conditions(&self) -> impl Iterator<Item = &LockedAccount> {
-        self.0.values().filter(|account| account.conditions.is_some())
+        self.0
+            .values()
+            .filter(|account| account.conditions.is_some())
     }
 
     /// True if any has limits or fees.
@@ -126,13 +149,19 @@ impl LockedAccounts {
     }
 
     /// Copies accounts for [`Self::restore`].
-    pub(crate) fn snapshot(&self, numbers: impl Iterator<Item = AccountNumber>) -> Vec<LockedAccount> {
-        numbers.filter_map(|number| self.0.get(&number).cloned()).collect()
+    pub(crate) fn snapshot(
+        &self,
+        numbers: impl Iterator<Item = AccountNumber>,
+    ) -> Vec<LockedAccount> {
+        numbers
+            .filter_map(|number| self.0.get(&number).cloned())
+            .collect()
     }
 
     /// Rolls accounts back to a snapshot.
     pub(crate) fn restore(&mut self, before: Vec<LockedAccount>) {
-        self.0.extend(before.into_iter().map(|account| (account.number, account)));
+        self.0
+            .extend(before.into_iter().map(|account| (account.number, account)));
     }
 
     /// Returns both legs of a transfer, or a rejection with the balances unchanged.
@@ -157,27 +186,45 @@ impl LockedAccounts {
 
 impl LockedAccounts {
     /// Loads the restrictions of flagged accounts.
-    pub(crate) async fn read_restrictions(&mut self, tx: &Transaction, day: Date) -> Result<(), Failure> {
-        let names: Vec<String> = self.restricted().map(|account| account.number.to_string()).collect();
+    pub(crate) async fn read_restrictions(
+        &mut self,
+        tx: &Transaction,
+        day: Date,
+    ) -> Result<(), Failure> {
+        let names: Vec<String> = self
+            .restricted()
+            .map(|account| account.number.to_string())
+            .collect();
         if names.is_empty() {
             return Ok(());
         }
         let [blocks, customers] = tx
-            .batch(&[BoundStatement::new(BLOCKS, &[&names, &day]), BoundStatement::new(CUSTOMERS, &[&names])])
+            .batch(&[
+                BoundStatement::new(BLOCKS, &[&names, &day]),
+                BoundStatement::new(CUSTOMERS, &[&names]),
+            ])
             .await?;
         let mut by_account: HashMap<String, Vec<Block>> = HashMap::new();
         for row in &blocks {
-            by_account.entry(row.try_get("account")?).or_default().push(block_from_row(row)?);
+            by_account
+                .entry(row.try_get("account")?)
+                .or_default()
+                .push(block_from_row(row)?);
         }
         let mut states = HashMap::new();
         for row in &customers {
             let state: Option<&str> = row.try_get("state")?;
-            states.insert(row.try_get::<_, String>("account")?, state.map(enum_from_text).transpose()?);
+            states.insert(
+                row.try_get::<_, String>("account")?,
+                state.map(enum_from_text).transpose()?,
+            );
         }
         for account in self.restricted() {
             let name = account.number.to_string();
-            let (blocks, customer) =
-                (by_account.remove(&name).unwrap_or_default(), states.remove(&name).flatten());
+            let (blocks, customer) = (
+                by_account.remove(&name).unwrap_or_default(),
+                states.remove(&name).flatten(),
+            );
             account.restrictions = Some(Box::new(Restrictions::new(blocks, customer, day)));
         }
         Ok(())
@@ -194,10 +241,15 @@ mod tests {
 
     #[test]
     fn failed_credit_restores_payer() {
-        let (a, b) = (test_account(1, 10, 0), test_account(2, BALANCE_MINOR_MAX, 0));
+        let (a, b) = (
+            test_account(1, 10, 0),
+            test_account(2, BALANCE_MINOR_MAX, 0),
+        );
         let (from, to) = (a.number, b.number);
         let mut accounts: LockedAccounts = [a, b].into_iter().collect();
-        let rejected = accounts.transfer(from, to, Money::new(1, Currency::CNY)).unwrap_err();
+        let rejected = accounts
+            .transfer(from, to, Money::new(1, Currency::CNY))
+            .unwrap_err();
         assert_eq!(rejected.code, BankCode::AmountInvalid);
         assert_eq!(accounts.get(from).unwrap().balance_minor, 10);
     }

@@ -21,7 +21,10 @@ const BEFORE: &str = "
     ), 0))::bigint AS minor FROM last";
 
 /// The currency of an existing account.
-pub(crate) async fn account_currency(tx: &Transaction, account: AccountNumber) -> Result<Currency, Failure> {
+pub(crate) async fn account_currency(
+    tx: &Transaction,
+    account: AccountNumber,
+) -> Result<Currency, Failure> {
     let row = tx.query_opt(CURRENCY, &[&account.to_string()]).await?;
     currency_of(&row.ok_or_else(|| account_not_found(account))?)
 }
@@ -33,5 +36,8 @@ pub(crate) async fn opening_balance(
     day: Date,
 ) -> Result<i64, Failure> {
     let row = tx.query_opt(BEFORE, &[&account.to_string(), &day]).await?;
-    Ok(row.map(|row| row.try_get("minor")).transpose()?.unwrap_or_default())
+    Ok(row
+        .map(|row| row.try_get("minor"))
+        .transpose()?
+        .unwrap_or_default())
 }

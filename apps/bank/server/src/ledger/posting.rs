@@ -105,12 +105,23 @@ mod tests {
     #[test]
     fn names_match_schema() {
         use PostingKind::{Deposit, Reversal, Transfer, TransferIn, TransferOut, TransitReturn};
-        for kind in [Deposit, Transfer, TransferOut, TransferIn, Reversal, TransitReturn] {
+        for kind in [
+            Deposit,
+            Transfer,
+            TransferOut,
+            TransferIn,
+            Reversal,
+            TransitReturn,
+        ] {
             assert_eq!(PostingKind::parse(kind.as_str()).unwrap(), kind);
             assert_eq!(serde_json::to_value(kind).unwrap(), kind.as_str());
         }
         let schema = include_str!("../../migrations/002_ledger.sql");
-        for state in [PostingState::Completed, PostingState::InTransit, PostingState::Reversed] {
+        for state in [
+            PostingState::Completed,
+            PostingState::InTransit,
+            PostingState::Reversed,
+        ] {
             assert!(schema.contains(&format!("'{state}'")));
         }
         assert!(PostingState::parse("lost").is_err());

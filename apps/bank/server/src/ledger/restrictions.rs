@@ -25,7 +25,11 @@ pub(crate) struct Forbidden;
 
 impl Restrictions {
     pub(crate) fn new(blocks: Vec<Block>, customer: Option<PartyState>, day: Date) -> Self {
-        Self { blocks, customer, day }
+        Self {
+            blocks,
+            customer,
+            day,
+        }
     }
 
     /// The blocked amount, if the operation is permitted at all.
@@ -40,7 +44,10 @@ impl Restrictions {
             return Err(Forbidden);
         }
         let state = AccountState::from_parts(status, self.blocks.clone());
-        Ok(state.permits(operation, self.day).map_err(|_| Forbidden)?.map(|blocked| blocked.minor))
+        Ok(state
+            .permits(operation, self.day)
+            .map_err(|_| Forbidden)?
+            .map(|blocked| blocked.minor))
     }
 }
 

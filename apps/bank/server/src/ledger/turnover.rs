@@ -12,7 +12,8 @@ use jiff::civil::Date;
 use tokio_postgres::Row;
 
 use crate::common::chart::{
-    accounting_rules, booking_entity, gl_key, internal_gl_key, parse_gl_key, principal_code, product_class,
+    accounting_rules, booking_entity, gl_key, internal_gl_key, parse_gl_key, principal_code,
+    product_class,
 };
 use crate::common::errors::internal_error;
 use crate::common::rows::currency_of;
@@ -63,7 +64,8 @@ const CLOSED: &str = "
     SELECT gl, currency, debits_minor::bigint AS debits, credits_minor::bigint AS credits
     FROM turnovers WHERE day = (SELECT max(day) FROM turnovers WHERE day <= $1::date)";
 /// The last closed day and the open day. A day between them is being closed.
-const DAYS: &str = "SELECT (SELECT max(day) FROM closed_days) AS closed, day AS open FROM business_day";
+const DAYS: &str =
+    "SELECT (SELECT max(day) FROM closed_days) AS closed, day AS open FROM business_day";
 const AGGREGATES: &str = "
     SELECT gl, currency, debits_minor AS debits, credits_minor AS credits FROM gl_aggregates WHERE day = $1::date";
 
@@ -118,19 +120,31 @@ pub(crate) async fn sum_entries(
 /// The branch and code of an internal account's entries.
 fn internal_gl(row: &Row) -> Result<(BookingEntity, Code), Failure> {
     let name: &str = row.try_get("word")?;
-    let (member, branch): (Option<&str>, Option<&str>) = (row.try_get("member")?, row.try_get("branch")?);
-    let customer = member.zip(branch).map(|(member, branch)| format!("{member}/{branch}"));
+    let (member, branch): (Option<&str>, Option<&str>) =
+        (row.try_get("member")?, row.try_get("branch")?);
+    let customer = member
+        .zip(branch)
+        .map(|(member, branch)| format!("{member}/{branch}"));
     let unknown = || Failure::internal(format!("entries of {name} have no general ledger key"));
     parse_gl_key(&internal_gl_key(name, customer.as_deref()).ok_or_else(unknown)?)
 }
 
 /// Adds the debits and the credits of a row.
-fn add(entries: &mut Vec<Entry>, (place, code): (BookingEntity, Code), row: &Row) -> Result<(), Failure> {
+fn add(
+    entries: &mut Vec<Entry>,
+    (place, code): (BookingEntity, Code),
+    row: &Row,
+) -> Result<(), Failure> {
     let currency = currency_of(row)?;
     for (side, column) in [(Side::Debit, "debits"), (Side::Credit, "credits")] {
         let minor: i64 = row.try_get(column)?;
         if minor != 0 {
-            entries.push(Entry { entity: place.clone(), code, side, amount: Money::new(minor, currency) });
+            entries.push(Entry {
+                entity: place.clone(),
+                code,
+                side,
+                amount: Money::new(minor, currency),
+            });
         }
     }
     Ok(())
@@ -144,8 +158,9 @@ pub(crate) async fn write_turnovers(
     day: Date,
     trial: &TrialBalance,
 ) -> Result<(), Failure> {
-    let to_i64 =
-        |minor: i128| i64::try_from(minor).map_err(|_| Failure::internal("a day's turnover is out of range"));
+    let to_i64 = |minor: i128| {
+        i64::try_from(minor).map_err(|_| Failure::internal("a day's turnover is out of range"))
+    };
     let (mut keys, mut currencies, mut debits, mut credits) = (vec![], vec![], vec![], vec![]);
     for (place, currency, code, turnover) in trial.lines() {
         keys.push(gl_key(place, code));
@@ -153,7 +168,9 @@ pub(crate) async fn write_turnovers(
         debits.push(to_i64(turnover.debits)?);
         credits.push(to_i64(turnover.credits)?);
     }
-    tx.query(statement, &[&day, &keys, &currencies, &debits, &credits]).await.map(drop)
+    tx.query(statement, &[&day, &keys, &currencies, &debits, &credits])
+        .await
+        .map(drop)
 }
 
 /// Cumulative trial balance of closed days, including interbranch and intermember balances.
@@ -196,7 +213,10 @@ pub(crate) struct Days {
 impl Days {
     pub(crate) async fn read(tx: &Transaction) -> Result<Self, Failure> {
         let row = tx.query_one(DAYS, &[]).await?;
-        Ok(Self { closed: row.try_get("closed")?, open: row.try_get("open")? })
+        Ok(Self {
+            closed: row.try_get("closed")?,
+            open: row.try_get("open")?,
+        })
     }
 
     /// The days that accept entries: the closing day, if any, and the open day.
@@ -208,7 +228,10 @@ impl Days {
 }
 
 /// The aggregated part of an unclosed day. In one snapshot, [`unaggregated_range`] covers the rest.
-pub(crate) async fn aggregated_turnover(tx: &Transaction, day: Date) -> Result<TrialBalance, Failure> {
+pub(crate) async fn aggregated_turnover(
+    tx: &Transaction,
+    day: Date,
+) -> Result<TrialBalance, Failure> {
     turnover_from_rows(&tx.query(AGGREGATES, &[&day]).await?)
 }
 

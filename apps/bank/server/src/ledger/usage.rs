@@ -58,9 +58,15 @@ pub(crate) async fn read_conditions_on(
     day: Date,
     today: Date,
 ) -> Result<(), Failure> {
-    let names: Vec<String> = accounts.with_conditions().map(|account| account.number.to_string()).collect();
+    let names: Vec<String> = accounts
+        .with_conditions()
+        .map(|account| account.number.to_string())
+        .collect();
     let rows = tx.query(READ, &[&names]).await?;
-    let codes = rows.iter().map(|row| row.try_get("product")).collect::<Result<Vec<&str>, _>>()?;
+    let codes = rows
+        .iter()
+        .map(|row| row.try_get("product"))
+        .collect::<Result<Vec<&str>, _>>()?;
     let lines = product_lines(tx, &codes).await?;
     for row in &rows {
         let (account, conditions) = conditions_from_row(row, day, today, &lines)?;
@@ -76,28 +82,52 @@ fn conditions_from_row(
     lines: &BTreeMap<String, ProductLine>,
 ) -> Result<(AccountNumber, Conditions), Failure> {
     let malformed = || Failure::internal("an account with limits or fees is malformed");
-    let account = row.try_get::<_, &str>("account")?.parse().map_err(|_| malformed())?;
+    let account = row
+        .try_get::<_, &str>("account")?
+        .parse()
+        .map_err(|_| malformed())?;
     let (product, member): (&str, &str) = (row.try_get("product")?, row.try_get("member")?);
     let agreement = Agreement {
         member: member.to_owned(),
         cohort: row.try_get("cohort")?,
         opened: row.try_get("opened_on")?,
-        version: row.try_get::<_, i32>("product_version")?.try_into().map_err(|_| malformed())?,
+        version: row
+            .try_get::<_, i32>("product_version")?
+            .try_into()
+            .map_err(|_| malformed())?,
     };
     let line = lines.get(product).ok_or_else(malformed)?;
-    let terms = line.terms(&agreement, day).map_err(|error| internal_error(&error))?;
+    let terms = line
+        .terms(&agreement, day)
+        .map_err(|error| internal_error(&error))?;
     let at = booking_entity(member, row.try_get("branch")?)?;
     // The codes are the same for any amount.
     let one = Money::new(1, dujiang_bank_domain::Currency::CNY);
-    let booked =
-        accounting_rules()?.mapping.entries(GlEvent::FeeTaken, &at, &product_class(product), None, one);
+    let booked = accounting_rules()?.mapping.entries(
+        GlEvent::FeeTaken,
+        &at,
+        &product_class(product),
+        None,
+        one,
+    );
     let booked = booked.map_err(|error| internal_error(&error))?;
     let used = match row.try_get::<_, Option<Date>>("day")? {
         Some(counted_on) => UsageCounters::on(today, counted_on, row)?,
-        None => UsageCounters { day: today, ..UsageCounters::default() },
+        None => UsageCounters {
+            day: today,
+            ..UsageCounters::default()
+        },
     };
     let gl = Some(booked.each_ref().map(entry_gl_key));
-    Ok((account, Conditions { limits: *terms.limits, fees: terms.fees.to_vec(), used, gl }))
+    Ok((
+        account,
+        Conditions {
+            limits: *terms.limits,
+            fees: terms.fees.to_vec(),
+            used,
+            gl,
+        },
+    ))
 }
 
 /// The ID of a posting's fee: the same UUID as version 8, so a return finds the fee without a stored link.
@@ -112,17 +142,28 @@ impl LockedAccount {
         event: FeeEvent,
         instruction: &NewPosting,
     ) -> Result<Option<NewPosting>, Problem> {
-        let Some(conditions) = &mut self.conditions else { return Ok(None) };
-        let Some(fee) = conditions.fees.iter().find(|fee| fee.event == event).copied() else {
+        let Some(conditions) = &mut self.conditions else {
+            return Ok(None);
+        };
+        let Some(fee) = conditions
+            .fees
+            .iter()
+            .find(|fee| fee.event == event)
+            .copied()
+        else {
             return Ok(None);
         };
         let before = conditions.used.count(event);
         let minor = fee.due(instruction.amount.minor, before);
-        let minor = minor.map_err(|error| Problem::new(BankCode::AmountInvalid, error.to_string()))?;
+        let minor =
+            minor.map_err(|error| Problem::new(BankCode::AmountInvalid, error.to_string()))?;
         if minor == 0 {
             return Ok(None);
         }
-        let [paid, earned] = conditions.gl.clone().map_or([None, None], |gl| gl.map(Some));
+        let [paid, earned] = conditions
+            .gl
+            .clone()
+            .map_or([None, None], |gl| gl.map(Some));
         let amount = Money::new(minor, self.currency);
         let name = match event {
             FeeEvent::Deposit => "deposit",
@@ -132,12 +173,21 @@ impl LockedAccount {
         };
         let allowance = match fee.free_per_month {
             0 => String::new(),
-            max_rows => format!(" (number {} this month, {max_rows} are free)", before.saturating_add(1)),
+            max_rows => format!(
+                " (number {} this month, {max_rows} are free)",
+                before.saturating_add(1)
+            ),
         };
         let text = format!("fee for {name}{allowance} {}", instruction.posting);
         let legs = vec![
-            Leg { gl: paid, ..self.debit_fee(minor)? },
-            Leg { gl: earned, ..Leg::internal(BANK, amount) },
+            Leg {
+                gl: paid,
+                ..self.debit_fee(minor)?
+            },
+            Leg {
+                gl: earned,
+                ..Leg::internal(BANK, amount)
+            },
         ];
         let (id, own) = (fee_posting_id(instruction.posting), self.number.to_string());
         let draft = NewPosting::new(id, PostingKind::Fee, &own, amount, &text);
@@ -146,7 +196,9 @@ impl LockedAccount {
 
     /// Reverts the usage of a returned payment. The loaded fees must be those of its booking day.
     pub(crate) fn revert_usage(&mut self, event: FeeEvent, minor: i64, day: Date) {
-        let Some(conditions) = &mut self.conditions else { return };
+        let Some(conditions) = &mut self.conditions else {
+            return;
+        };
         let had_fee = conditions.fees.iter().any(|fee| fee.event == event);
         let before = conditions.used;
         let used = &mut conditions.used;
@@ -178,15 +230,29 @@ impl UsageRows {
     pub(crate) fn of(accounts: &LockedAccounts) -> Self {
         let mut usage = Self::default();
         for account in accounts.with_conditions() {
-            let Some(used) = account.conditions.as_ref().map(|conditions| conditions.used) else { continue };
+            let Some(used) = account
+                .conditions
+                .as_ref()
+                .map(|conditions| conditions.used)
+            else {
+                continue;
+            };
             if used.changed {
                 usage.account.push(account.number.to_string());
                 usage.day.push(used.day);
                 usage.out_minor.push(used.out_minor);
-                usage.deposits.push(used.deposits.try_into().unwrap_or(i32::MAX));
-                usage.withdrawals.push(used.withdrawals.try_into().unwrap_or(i32::MAX));
-                usage.transfers.push(used.transfers.try_into().unwrap_or(i32::MAX));
-                usage.payments.push(used.payments.try_into().unwrap_or(i32::MAX));
+                usage
+                    .deposits
+                    .push(used.deposits.try_into().unwrap_or(i32::MAX));
+                usage
+                    .withdrawals
+                    .push(used.withdrawals.try_into().unwrap_or(i32::MAX));
+                usage
+                    .transfers
+                    .push(used.transfers.try_into().unwrap_or(i32::MAX));
+                usage
+                    .payments
+                    .push(used.payments.try_into().unwrap_or(i32::MAX));
             }
         }
         usage
@@ -194,11 +260,27 @@ impl UsageRows {
 
     /// The upsert statement, or `None` if nothing changed.
     pub(crate) fn upsert(&self) -> Option<BoundStatement<'_>> {
-        let Self { account, day, out_minor, deposits, withdrawals, transfers, payments } = self;
+        let Self {
+            account,
+            day,
+            out_minor,
+            deposits,
+            withdrawals,
+            transfers,
+            payments,
+        } = self;
         (!account.is_empty()).then(|| {
             BoundStatement::new(
                 UPSERT_USAGE,
-                &[account, day, out_minor, deposits, withdrawals, transfers, payments],
+                &[
+                    account,
+                    day,
+                    out_minor,
+                    deposits,
+                    withdrawals,
+                    transfers,
+                    payments,
+                ],
             )
         })
     }
@@ -223,19 +305,57 @@ mod tests {
             payments: 1,
             ..UsageCounters::default()
         };
-        let fee = Fee { event: FeeEvent::Transfer, amount: FeeAmount::Flat { minor: 1 }, free_per_month: 1 };
+        let fee = Fee {
+            event: FeeEvent::Transfer,
+            amount: FeeAmount::Flat { minor: 1 },
+            free_per_month: 1,
+        };
         let after = |event, day| {
-            let conditions = Conditions { fees: vec![fee], used, ..Conditions::default() };
-            let mut payer = LockedAccount { conditions: Some(Box::new(conditions)), ..test_account(1, 0, 0) };
+            let conditions = Conditions {
+                fees: vec![fee],
+                used,
+                ..Conditions::default()
+            };
+            let mut payer = LockedAccount {
+                conditions: Some(Box::new(conditions)),
+                ..test_account(1, 0, 0)
+            };
             payer.revert_usage(event, 20, day);
             payer.conditions.unwrap().used
         };
         let of_today = after(FeeEvent::Transfer, today);
-        assert_eq!(of_today, UsageCounters { out_minor: 30, transfers: 1, changed: true, ..used });
+        assert_eq!(
+            of_today,
+            UsageCounters {
+                out_minor: 30,
+                transfers: 1,
+                changed: true,
+                ..used
+            }
+        );
         let yesterday = after(FeeEvent::Transfer, date(2026, 4, 1));
-        assert_eq!(yesterday, UsageCounters { transfers: 1, changed: true, ..used });
-        assert_eq!(after(FeeEvent::Transfer, date(2026, 3, 31)), used, "another month");
+        assert_eq!(
+            yesterday,
+            UsageCounters {
+                transfers: 1,
+                changed: true,
+                ..used
+            }
+        );
+        assert_eq!(
+            after(FeeEvent::Transfer, date(2026, 3, 31)),
+            used,
+            "another month"
+        );
         let without_fee = after(FeeEvent::TransferOut, today);
-        assert_eq!(without_fee, UsageCounters { out_minor: 30, changed: true, ..used }, "it was not counted");
+        assert_eq!(
+            without_fee,
+            UsageCounters {
+                out_minor: 30,
+                changed: true,
+                ..used
+            },
+            "it was not counted"
+        );
     }
 }

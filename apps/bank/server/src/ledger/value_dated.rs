@@ -27,8 +27,10 @@ impl ValueDatedBalances {
         since: Date,
     ) -> Result<Self, Failure> {
         let rows = tx.query(MOVEMENTS, &[&account.to_string(), &since]).await?;
-        let movements =
-            rows.iter().map(|row| Ok((row.try_get(0)?, row.try_get(1)?))).collect::<Result<_, Failure>>()?;
+        let movements = rows
+            .iter()
+            .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)))
+            .collect::<Result<_, Failure>>()?;
         Ok(Self { current, movements })
     }
 
@@ -57,7 +59,10 @@ mod tests {
 
     #[test]
     fn finds_lowest_later_balance() {
-        let mut balances = ValueDatedBalances { current: 5, movements: BTreeMap::new() };
+        let mut balances = ValueDatedBalances {
+            current: 5,
+            movements: BTreeMap::new(),
+        };
         for (day, minor) in [(10, 100), (12, -80), (15, 30)] {
             balances.add(date(2026, 3, day), minor);
         }

@@ -64,12 +64,21 @@ pub(crate) struct Leg {
 impl Leg {
     /// An entry on an internal account.
     pub(crate) fn internal(account: &str, amount: Money) -> Self {
-        Self { account: account.to_owned(), amount, balance_after: None, gl: None, default_gl: None }
+        Self {
+            account: account.to_owned(),
+            amount,
+            balance_after: None,
+            gl: None,
+            default_gl: None,
+        }
     }
 
     /// An entry on a general ledger account without a name of its own.
     pub(crate) fn general(gl: String, amount: Money) -> Self {
-        Self { gl: Some(gl), ..Self::internal(BANK, amount) }
+        Self {
+            gl: Some(gl),
+            ..Self::internal(BANK, amount)
+        }
     }
 }
 
@@ -109,7 +118,13 @@ pub(crate) struct NewPosting {
 
 impl NewPosting {
     /// A completed posting without legs, booked and valued on the open day.
-    pub(crate) fn new(posting: Uuid, kind: PostingKind, account: &str, amount: Money, text: &str) -> Self {
+    pub(crate) fn new(
+        posting: Uuid,
+        kind: PostingKind,
+        account: &str,
+        amount: Money,
+        text: &str,
+    ) -> Self {
         Self {
             posting,
             kind,
@@ -139,9 +154,14 @@ pub(crate) struct PostingWriter {
 impl PostingWriter {
     /// Decodes the row of [`ALLOCATE`].
     pub(crate) fn from_rows(rows: &[Row]) -> Result<Self, Failure> {
-        let row = rows.first().ok_or_else(|| Failure::internal("there is no business day"))?;
+        let row = rows
+            .first()
+            .ok_or_else(|| Failure::internal("there is no business day"))?;
         let numbers: Vec<i64> = row.try_get(1)?;
-        Ok(Self { day: row.try_get(0)?, numbers: numbers.into_iter() })
+        Ok(Self {
+            day: row.try_get(0)?,
+            numbers: numbers.into_iter(),
+        })
     }
 
     /// The open business day.
@@ -150,7 +170,11 @@ impl PostingWriter {
     }
 
     /// Allocates additional, higher entry numbers.
-    pub(crate) async fn allocate(&mut self, tx: &Transaction, entries: usize) -> Result<(), Failure> {
+    pub(crate) async fn allocate(
+        &mut self,
+        tx: &Transaction,
+        entries: usize,
+    ) -> Result<(), Failure> {
         if entries == 0 {
             return Ok(());
         }
@@ -164,7 +188,11 @@ impl PostingWriter {
     }
 
     /// Writes postings, entries and balances in one round trip.
-    pub(crate) async fn post(&mut self, tx: &Transaction, postings: Vec<NewPosting>) -> Result<(), Failure> {
+    pub(crate) async fn post(
+        &mut self,
+        tx: &Transaction,
+        postings: Vec<NewPosting>,
+    ) -> Result<(), Failure> {
         let rows = PostingRows::of(postings, self)?;
         tx.write_all(rows.post().as_slice()).await
     }
@@ -213,7 +241,10 @@ struct Entries {
 
 impl PostingRows {
     /// Assigns entry numbers to the postings, in order.
-    pub(crate) fn of(postings: Vec<NewPosting>, writer: &mut PostingWriter) -> Result<Self, Failure> {
+    pub(crate) fn of(
+        postings: Vec<NewPosting>,
+        writer: &mut PostingWriter,
+    ) -> Result<Self, Failure> {
         let mut rows = Self::default();
         for draft in postings {
             rows.add(draft, writer)?;
@@ -230,9 +261,9 @@ impl PostingRows {
         let customer_gl = own.and_then(|leg| leg.default_gl.clone());
         for leg in draft.legs {
             let number = writer.numbers.next();
-            entries
-                .entry
-                .push(number.ok_or_else(|| Failure::internal("too few entry numbers were allocated"))?);
+            entries.entry.push(
+                number.ok_or_else(|| Failure::internal("too few entry numbers were allocated"))?,
+            );
             entries.posting.push(draft.posting);
             entries.booking_day.push(booking_day);
             entries.default_gl.push(match (&leg.gl, &leg.default_gl) {
@@ -307,6 +338,13 @@ impl PostingRows {
 
 /// Converts a general ledger entry to a posting leg.
 pub(crate) fn gl_leg(entry: &Entry) -> Leg {
-    let minor = if entry.side == Side::Credit { entry.amount.minor } else { -entry.amount.minor };
-    Leg { gl: Some(entry_gl_key(entry)), ..Leg::internal(BANK, Money::new(minor, entry.amount.currency)) }
+    let minor = if entry.side == Side::Credit {
+        entry.amount.minor
+    } else {
+        -entry.amount.minor
+    };
+    Leg {
+        gl: Some(entry_gl_key(entry)),
+        ..Leg::internal(BANK, Money::new(minor, entry.amount.currency))
+    }
 }

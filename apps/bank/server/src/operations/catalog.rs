@@ -12,7 +12,8 @@ use serde_json::Value;
 use utoipa::ToSchema;
 
 use crate::catalog::changes::{
-    CATALOG_MESSAGE, CatalogItem, add_launch, add_rate, add_version, lock_counts, rate_item, table_item,
+    CATALOG_MESSAGE, CatalogItem, add_launch, add_rate, add_version, lock_counts, rate_item,
+    table_item,
 };
 use crate::catalog::tables;
 use crate::common::broadcast::PeerUnits;
@@ -37,7 +38,11 @@ impl TransactionBody for AddVersion<'_> {
         let version = lock_counts(tx, self.code).await?.versions + 1;
         add_version(tx, self.code, version, self.product).await?;
         let product = Box::new(self.product.clone());
-        let item = CatalogItem::Version { code: self.code.to_owned(), version, product };
+        let item = CatalogItem::Version {
+            code: self.code.to_owned(),
+            version,
+            product,
+        };
         self.peers.broadcast(tx, CATALOG_MESSAGE, &item).await?;
         StoredResponse::json(StatusCode::CREATED, &CatalogAddition { number: version })
     }
@@ -72,18 +77,33 @@ impl TransactionBody for AddLaunch<'_> {
         if counts.versions == 0 {
             return Err(product_not_found(self.code));
         }
-        let LaunchRequest { version, from, audience } = self.request;
-        let terms = Launch { version: *version, from: *from, audience: audience.clone() };
+        let LaunchRequest {
+            version,
+            from,
+            audience,
+        } = self.request;
+        let terms = Launch {
+            version: *version,
+            from: *from,
+            audience: audience.clone(),
+        };
         let launch = counts.launches + 1;
         add_launch(tx, self.code, launch, &terms, open_day(tx).await?).await?;
-        let item = CatalogItem::Launch { code: self.code.to_owned(), launch, terms };
+        let item = CatalogItem::Launch {
+            code: self.code.to_owned(),
+            launch,
+            terms,
+        };
         self.peers.broadcast(tx, CATALOG_MESSAGE, &item).await?;
         StoredResponse::json(StatusCode::CREATED, &CatalogAddition { number: launch })
     }
 }
 
 pub(crate) fn product_not_found(code: &str) -> Failure {
-    Failure::rejected(BankCode::ProductNotFound, format!("product {code} was not found"))
+    Failure::rejected(
+        BankCode::ProductNotFound,
+        format!("product {code} was not found"),
+    )
 }
 
 /// An interest rate with its effective date.
@@ -110,7 +130,9 @@ impl TransactionBody for AnnounceRate<'_> {
     async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
         let RateRequest { from, rate } = *self.request;
         add_rate(tx, self.name, from, rate).await?;
-        self.peers.broadcast(tx, CATALOG_MESSAGE, &rate_item(tx, self.name).await?).await?;
+        self.peers
+            .broadcast(tx, CATALOG_MESSAGE, &rate_item(tx, self.name).await?)
+            .await?;
         StoredResponse::json(StatusCode::CREATED, self.request)
     }
 }
@@ -137,7 +159,9 @@ impl TransactionBody for AnnounceTable<'_> {
     type Output = StoredResponse;
     async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
         tables::add(tx, self.name, self.request.from, &self.request.table).await?;
-        self.peers.broadcast(tx, CATALOG_MESSAGE, &table_item(tx, self.name).await?).await?;
+        self.peers
+            .broadcast(tx, CATALOG_MESSAGE, &table_item(tx, self.name).await?)
+            .await?;
         StoredResponse::json(StatusCode::CREATED, self.request)
     }
 }

@@ -18,7 +18,8 @@ const CLOCK_SKEW_MAX: SignedDuration = SignedDuration::from_mins(10);
 /// Retry delay after clock skew, which needs an operator.
 const CLOCK_SKEW_RETRY_S: u32 = 60;
 /// End-of-day processing must not run for accounts that a legacy system also processes.
-const OPEN_IMPORT: &str = "SELECT import_id FROM imports WHERE state <> 'live' AND NOT is_unloaded LIMIT 1";
+const OPEN_IMPORT: &str =
+    "SELECT import_id FROM imports WHERE state <> 'live' AND NOT is_unloaded LIMIT 1";
 const IMPORT_RETRY_S: u32 = 5;
 const CLOCK: &str = "SELECT clock_timestamp() AS clock";
 
@@ -55,7 +56,10 @@ impl TransactionBody for CutOff {
                 "clock skew: the server has {now} and the database {database_time}; correct the clocks"
             );
             let problem = Problem::new(BankCode::DayRejected, detail);
-            return Err(Failure::Rejected(Problem { retry_after: Some(CLOCK_SKEW_RETRY_S), ..problem }));
+            return Err(Failure::Rejected(Problem {
+                retry_after: Some(CLOCK_SKEW_RETRY_S),
+                ..problem
+            }));
         }
         let mut record = business_day::lock(tx).await?;
         let day = record.cut_off(now.date()).map_err(|error| match error {
@@ -76,7 +80,10 @@ impl TransactionBody for CutOff {
                 ..Problem::new(BankCode::DayRejected, detail)
             }));
         }
-        Ok(Taken { day, open: record.open() })
+        Ok(Taken {
+            day,
+            open: record.open(),
+        })
     }
 }
 
@@ -104,8 +111,18 @@ impl TransactionBody for TakeCutOff {
             let detail = format!("the open day is {open}");
             return Err(Failure::rejected(BankCode::DayRejected, detail));
         }
-        let taken = CutOff { now: now_in_china() }.run(tx).await?;
-        StoredResponse::json(StatusCode::CREATED, &CutOffTaken { day: taken.day, open: taken.open })
+        let taken = CutOff {
+            now: now_in_china(),
+        }
+        .run(tx)
+        .await?;
+        StoredResponse::json(
+            StatusCode::CREATED,
+            &CutOffTaken {
+                day: taken.day,
+                open: taken.open,
+            },
+        )
     }
 }
 

@@ -15,7 +15,11 @@ const PUT: &str = "
 #[serde(deny_unknown_fields)]
 pub(crate) struct MemberRequest {
     /// Name, at most 140 characters.
-    #[schema(min_length = 1, max_length = 140, example = "Qingshen Rural Credit Union")]
+    #[schema(
+        min_length = 1,
+        max_length = 140,
+        example = "Qingshen Rural Credit Union"
+    )]
     pub(crate) name: String,
 }
 
@@ -24,15 +28,28 @@ pub(crate) async fn require(tx: &Transaction, member: &str) -> Result<(), Failur
     existing(tx, member).await.map(drop)
 }
 
-pub(crate) async fn existing(tx: &Transaction, member: &str) -> Result<(MemberRequest, i32), Failure> {
+pub(crate) async fn existing(
+    tx: &Transaction,
+    member: &str,
+) -> Result<(MemberRequest, i32), Failure> {
     let missing = || Failure::rejected(Code::NotFound, format!("the group has no member {member}"));
     find(tx, member).await?.ok_or_else(missing)
 }
 
 /// The member and its revision.
-pub(super) async fn find(tx: &Transaction, member: &str) -> Result<Option<(MemberRequest, i32)>, Failure> {
-    let Some(row) = tx.query_opt(FIND, &[&member]).await? else { return Ok(None) };
-    Ok(Some((MemberRequest { name: row.try_get("name")? }, row.try_get("revision")?)))
+pub(super) async fn find(
+    tx: &Transaction,
+    member: &str,
+) -> Result<Option<(MemberRequest, i32)>, Failure> {
+    let Some(row) = tx.query_opt(FIND, &[&member]).await? else {
+        return Ok(None);
+    };
+    Ok(Some((
+        MemberRequest {
+            name: row.try_get("name")?,
+        },
+        row.try_get("revision")?,
+    )))
 }
 
 /// Stores the member unless a newer revision exists.
@@ -42,5 +59,7 @@ pub(crate) async fn put(
     request: &MemberRequest,
     revision: i32,
 ) -> Result<(), Failure> {
-    tx.query(PUT, &[&member, &request.name, &revision]).await.map(drop)
+    tx.query(PUT, &[&member, &request.name, &revision])
+        .await
+        .map(drop)
 }

@@ -22,7 +22,8 @@ pub(crate) const STAFF_MESSAGE: &str = "staff";
 /// Serializes changes to officers and members.
 pub(crate) const LOCK_STAFF: &str = "SELECT pg_advisory_xact_lock(1684826988, 4)";
 const REVISION: &str = "SELECT revision FROM officers WHERE member = $1 AND officer = $2";
-const HEADS: &str = "SELECT count(*) FROM officers WHERE member = $1 AND active AND role = 'head_office'";
+const HEADS: &str =
+    "SELECT count(*) FROM officers WHERE member = $1 AND active AND role = 'head_office'";
 const PUT: &str = "
     INSERT INTO officers (member, officer, name, role, branch, active, revision)
     VALUES ($1, $2, $3, $4, $5, $6, $7)
@@ -55,16 +56,33 @@ pub(crate) struct OfficerChange {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(tag = "staff", rename_all = "snake_case")]
 pub(crate) enum StaffMessage {
-    Member { revision: i32, member: String, request: MemberRequest },
-    Officer { revision: i32, change: OfficerChange },
-    Limits { revision: i32, member: String, rules: Vec<Rule> },
+    Member {
+        revision: i32,
+        member: String,
+        request: MemberRequest,
+    },
+    Officer {
+        revision: i32,
+        change: OfficerChange,
+    },
+    Limits {
+        revision: i32,
+        member: String,
+        rules: Vec<Rule>,
+    },
 }
 
 impl OfficerChange {
     /// Registers or updates the officer and broadcasts the change.
-    pub(crate) async fn apply(&self, tx: &Transaction, peers: &PeerUnits) -> Result<StoredResponse, Failure> {
+    pub(crate) async fn apply(
+        &self,
+        tx: &Transaction,
+        peers: &PeerUnits,
+    ) -> Result<StoredResponse, Failure> {
         tx.query(LOCK_STAFF, &[]).await?;
-        let before = tx.query_opt(REVISION, &[&self.member, &self.officer]).await?;
+        let before = tx
+            .query_opt(REVISION, &[&self.member, &self.officer])
+            .await?;
         let before: i32 = before.map(|row| row.try_get(0)).transpose()?.unwrap_or(0);
         let was_provisioned = is_self_managed(tx, CENTRE).await?;
         self.put(tx, before + 1).await?;
@@ -73,7 +91,9 @@ impl OfficerChange {
             let detail = "the centre needs two head_office officers; register a successor first";
             return Err(Failure::rejected(Code::Rejected, detail));
         }
-        if head_office_count(tx, CENTRE).await? == 0 || head_office_count(tx, &self.member).await? == 0 {
+        if head_office_count(tx, CENTRE).await? == 0
+            || head_office_count(tx, &self.member).await? == 0
+        {
             let detail = format!(
                 "the member and {CENTRE} each need an active head_office officer; register one first"
             );
@@ -83,7 +103,10 @@ impl OfficerChange {
             .broadcast(
                 tx,
                 STAFF_MESSAGE,
-                &StaffMessage::Officer { revision: before + 1, change: self.clone() },
+                &StaffMessage::Officer {
+                    revision: before + 1,
+                    change: self.clone(),
+                },
             )
             .await?;
         let view = OfficerView {
@@ -93,13 +116,34 @@ impl OfficerChange {
             branch: self.branch.clone(),
             active: self.active,
         };
-        StoredResponse::json(if before == 0 { StatusCode::CREATED } else { StatusCode::OK }, &view)
+        StoredResponse::json(
+            if before == 0 {
+                StatusCode::CREATED
+            } else {
+                StatusCode::OK
+            },
+            &view,
+        )
     }
 
     async fn put(&self, tx: &Transaction, revision: i32) -> Result<(), Failure> {
         let role = enum_to_text(&self.role)?;
-        let (member, officer, name, branch) = (&self.member, &self.officer, &self.name, &self.branch);
-        tx.query(PUT, &[member, officer, name, &role, branch, &self.active, &revision]).await.map(drop)
+        let (member, officer, name, branch) =
+            (&self.member, &self.officer, &self.name, &self.branch);
+        tx.query(
+            PUT,
+            &[
+                member,
+                officer,
+                name,
+                &role,
+                branch,
+                &self.active,
+                &revision,
+            ],
+        )
+        .await
+        .map(drop)
     }
 }
 
@@ -122,19 +166,37 @@ pub(crate) async fn set_limits(
 ) -> Result<StoredResponse, Failure> {
     tx.query(LOCK_STAFF, &[]).await?;
     let before = tx.query_opt(LIMITS, &[&member]).await?;
-    let before: i32 = before.map(|row| row.try_get("revision")).transpose()?.unwrap_or(0);
+    let before: i32 = before
+        .map(|row| row.try_get("revision"))
+        .transpose()?
+        .unwrap_or(0);
     put_limits(tx, member, rules, before + 1).await?;
-    let update =
-        StaffMessage::Limits { revision: before + 1, member: member.to_owned(), rules: rules.to_vec() };
+    let update = StaffMessage::Limits {
+        revision: before + 1,
+        member: member.to_owned(),
+        rules: rules.to_vec(),
+    };
     peers.broadcast(tx, STAFF_MESSAGE, &update).await?;
-    StoredResponse::json(StatusCode::OK, &LimitsRequest { rules: rules.to_vec() })
+    StoredResponse::json(
+        StatusCode::OK,
+        &LimitsRequest {
+            rules: rules.to_vec(),
+        },
+    )
 }
 
-async fn put_limits(tx: &Transaction, member: &str, rules: &[Rule], revision: i32) -> Result<(), Failure> {
+async fn put_limits(
+    tx: &Transaction,
+    member: &str,
+    rules: &[Rule],
+    revision: i32,
+) -> Result<(), Failure> {
     Limits::new(rules.to_vec())
         .map_err(|error| Failure::rejected(Code::RequestInvalid, error.to_string()))?;
     let document = serde_json::to_value(rules).map_err(|error| internal_error(&error))?;
-    tx.query(PUT_LIMITS, &[&member, &document, &revision]).await.map(drop)
+    tx.query(PUT_LIMITS, &[&member, &document, &revision])
+        .await
+        .map(drop)
 }
 
 /// Applies a change from another unit, ignoring stale revisions.
@@ -144,11 +206,17 @@ pub(crate) async fn receive(tx: &Transaction, message: &Message) -> Result<(), F
         .map_err(|error| Failure::not_executed(Code::UnitUnavailable, error.to_string()))?;
     tx.query(LOCK_STAFF, &[]).await?;
     match update {
-        StaffMessage::Member { revision, member, request } => {
-            members::put(tx, &member, &request, revision).await
-        }
+        StaffMessage::Member {
+            revision,
+            member,
+            request,
+        } => members::put(tx, &member, &request, revision).await,
         StaffMessage::Officer { revision, change } => change.put(tx, revision).await,
-        StaffMessage::Limits { revision, member, rules } => put_limits(tx, &member, &rules, revision).await,
+        StaffMessage::Limits {
+            revision,
+            member,
+            rules,
+        } => put_limits(tx, &member, &rules, revision).await,
     }
 }
 
@@ -167,11 +235,18 @@ pub(crate) async fn replication_messages(
             branch: row.try_get("branch")?,
             active: row.try_get("active")?,
         };
-        all.push(StaffMessage::Officer { revision: row.try_get("revision")?, change });
+        all.push(StaffMessage::Officer {
+            revision: row.try_get("revision")?,
+            change,
+        });
     }
     if let Some(row) = tx.query_opt(LIMITS, &[&member]).await? {
         let (revision, rules) = (row.try_get("revision")?, limits(tx, member).await?);
-        all.push(StaffMessage::Limits { revision, member: member.to_owned(), rules });
+        all.push(StaffMessage::Limits {
+            revision,
+            member: member.to_owned(),
+            rules,
+        });
     }
     Ok(all)
 }
@@ -192,7 +267,9 @@ pub(crate) async fn list(tx: &Transaction, member: &str) -> Result<Vec<OfficerVi
 
 /// A member's authorization limits; empty if none were set.
 pub(crate) async fn limits(tx: &Transaction, member: &str) -> Result<Vec<Rule>, Failure> {
-    let Some(row) = tx.query_opt(LIMITS, &[&member]).await? else { return Ok(Vec::new()) };
+    let Some(row) = tx.query_opt(LIMITS, &[&member]).await? else {
+        return Ok(Vec::new());
+    };
     serde_json::from_value(row.try_get("rules")?)
         .map_err(|error| Failure::internal(format!("limits of {member}: {error}")))
 }
@@ -232,8 +309,18 @@ pub(crate) async fn register_member(
     tx.query(LOCK_STAFF, &[]).await?;
     let before = find(tx, member).await?.map_or(0, |(_, revision)| revision);
     put(tx, member, request, before + 1).await?;
-    let message =
-        StaffMessage::Member { revision: before + 1, member: member.to_owned(), request: request.clone() };
+    let message = StaffMessage::Member {
+        revision: before + 1,
+        member: member.to_owned(),
+        request: request.clone(),
+    };
     peers.broadcast(tx, STAFF_MESSAGE, &message).await?;
-    StoredResponse::json(if before == 0 { StatusCode::CREATED } else { StatusCode::OK }, request)
+    StoredResponse::json(
+        if before == 0 {
+            StatusCode::CREATED
+        } else {
+            StatusCode::OK
+        },
+        request,
+    )
 }

@@ -85,17 +85,36 @@ impl TimeDepositView {
             Holding::FixedTerm { deposit, renews } => {
                 let matures = deposit.maturity().map_err(|error| internal_error(&error))?;
                 let (months, rate) = (deposit.months, deposit.rate.to_string());
-                (deposit.opened, Some(TermView { months, rate, matures, renews: *renews }), None)
+                (
+                    deposit.opened,
+                    Some(TermView {
+                        months,
+                        rate,
+                        matures,
+                        renews: *renews,
+                    }),
+                    None,
+                )
             }
             Holding::Notice { deposit, notice } => (deposit.opened, None, *notice),
         };
         let principal = contract.principal();
         let notice = notice.map(|notice| NoticeView {
-            amount: Amount { minor: notice.minor.into(), currency: principal.currency.code().to_owned() },
+            amount: Amount {
+                minor: notice.minor.into(),
+                currency: principal.currency.code().to_owned(),
+            },
             on: notice.withdraws,
         });
         let (account, paid_to) = (account.to_string(), paid_to.to_string());
-        Ok(Self { account, paid_to, principal, opened, term, notice })
+        Ok(Self {
+            account,
+            paid_to,
+            principal,
+            opened,
+            term,
+            notice,
+        })
     }
 }
 
@@ -119,7 +138,10 @@ impl TransactionBody for OpenTimeDeposit<'_> {
         let account = origin.open(tx, self.product, version, 0).await?;
         self.fund(tx, account, &origin).await?;
         insert_contracts(tx, day, &[(account, self.from, contract.clone())]).await?;
-        StoredResponse::json(StatusCode::CREATED, &TimeDepositView::of(account, self.from, &contract)?)
+        StoredResponse::json(
+            StatusCode::CREATED,
+            &TimeDepositView::of(account, self.from, &contract)?,
+        )
     }
 }
 
@@ -134,27 +156,56 @@ impl OpenTimeDeposit<'_> {
         let principal = self.amount;
         let limits = &product.limits;
         let is_valid = product.currency == principal.currency
-            && limits.balance_min_minor.is_none_or(|min| principal.minor >= min)
-            && limits.balance_max_minor.is_none_or(|max| principal.minor <= max);
+            && limits
+                .balance_min_minor
+                .is_none_or(|min| principal.minor >= min)
+            && limits
+                .balance_max_minor
+                .is_none_or(|max| principal.minor <= max);
         match (&product.kind, self.months) {
             (
-                ProductKind::FixedTerm { months: offered, rates, count, renews, business_days, .. },
+                ProductKind::FixedTerm {
+                    months: offered,
+                    rates,
+                    count,
+                    renews,
+                    business_days,
+                    ..
+                },
                 Some(months),
             ) if is_valid && offered.contains(&months) => {
                 let rate = rate_of_term(rates, months, day, &catalog.rates)
                     .map_err(|error| Failure::rejected(BankCode::RateUnknown, error.to_string()))?;
-                let deposit =
-                    FixedDeposit { principal, opened: day, months, rate, count: *count, ends: None };
+                let deposit = FixedDeposit {
+                    principal,
+                    opened: day,
+                    months,
+                    rate,
+                    count: *count,
+                    ends: None,
+                };
                 let deposit = deposit
                     .adjust_maturity(*business_days, catalog.tables.holidays(day)?)
                     .map_err(|error| internal_error(&error))?;
-                Ok(Holding::FixedTerm { deposit, renews: self.renews.unwrap_or(*renews) })
+                Ok(Holding::FixedTerm {
+                    deposit,
+                    renews: self.renews.unwrap_or(*renews),
+                })
             }
             (ProductKind::NoticeDeposit { notice, .. }, None)
-                if is_valid && self.renews.is_none() && principal.minor >= notice.opening_min_minor =>
+                if is_valid
+                    && self.renews.is_none()
+                    && principal.minor >= notice.opening_min_minor =>
             {
-                let deposit = NoticeDeposit { principal, opened: day, lapsed: Vec::new() };
-                Ok(Holding::Notice { deposit, notice: None })
+                let deposit = NoticeDeposit {
+                    principal,
+                    opened: day,
+                    lapsed: Vec::new(),
+                };
+                Ok(Holding::Notice {
+                    deposit,
+                    notice: None,
+                })
             }
             _ => reject(
                 BankCode::ProductNotOffered,
@@ -169,10 +220,18 @@ impl OpenTimeDeposit<'_> {
         account: AccountNumber,
         origin: &ParentAccount,
     ) -> Result<(), Failure> {
-        let (at, own) = (booking_entity(&origin.member, &origin.branch)?, product_class(&origin.product));
+        let (at, own) = (
+            booking_entity(&origin.member, &origin.branch)?,
+            product_class(&origin.product),
+        );
         let (mut accounts, mut writer) = LockedAccounts::lock(tx, &[self.from, account], 2).await?;
         read_conditions(tx, &mut accounts, &mut writer, 0).await?;
-        writer.post(tx, vec![self.funding_posting(account, (&at, &own), &mut accounts)?]).await
+        writer
+            .post(
+                tx,
+                vec![self.funding_posting(account, (&at, &own), &mut accounts)?],
+            )
+            .await
     }
 
     /// The posting that funds the deposit from a current account of the given branch and class.
@@ -183,7 +242,13 @@ impl OpenTimeDeposit<'_> {
         accounts: &mut LockedAccounts,
     ) -> Result<NewPosting, Failure> {
         let other = product_class(self.product);
-        let sides = accounting_rules()?.mapping.entries(Event::Transfer, at, own, Some(&other), self.amount);
+        let sides = accounting_rules()?.mapping.entries(
+            Event::Transfer,
+            at,
+            own,
+            Some(&other),
+            self.amount,
+        );
         let [debit, credit] = sides.map_err(|error| internal_error(&error))?;
         let minor = self.amount.minor;
         let out = accounts
@@ -191,15 +256,34 @@ impl OpenTimeDeposit<'_> {
             .and_then(|from| from.debit_to_time_deposit(minor))
             .map_err(Failure::Rejected)?;
         // The deposit account is blocked for customer credits.
-        let into = accounts.get(account).map_err(Failure::Rejected)?.force_credit(minor)?;
+        let into = accounts
+            .get(account)
+            .map_err(Failure::Rejected)?
+            .force_credit(minor)?;
         let legs = vec![
-            Leg { gl: Some(entry_gl_key(&debit)), ..out },
-            Leg { gl: Some(entry_gl_key(&credit)), ..into },
+            Leg {
+                gl: Some(entry_gl_key(&debit)),
+                ..out
+            },
+            Leg {
+                gl: Some(entry_gl_key(&credit)),
+                ..into
+            },
         ];
         let text = format!("time deposit {account}");
         let (from, to_account) = (self.from.to_string(), Some(account.to_string()));
-        let head = NewPosting::new(Uuid::now_v7(), PostingKind::TimeDeposit, &from, self.amount, &text);
-        Ok(NewPosting { to_account, legs, ..head })
+        let head = NewPosting::new(
+            Uuid::now_v7(),
+            PostingKind::TimeDeposit,
+            &from,
+            self.amount,
+            &text,
+        );
+        Ok(NewPosting {
+            to_account,
+            legs,
+            ..head
+        })
     }
 }
 
@@ -240,8 +324,23 @@ pub(crate) struct InterestPeriod {
 
 impl InterestPeriod {
     fn of(part: &InterestSegment) -> Self {
-        let InterestSegment { reason, minor, rate, from, to, days, .. } = part;
-        Self { reason: *reason, minor: *minor, rate: rate.to_string(), from: *from, to: *to, days: *days }
+        let InterestSegment {
+            reason,
+            minor,
+            rate,
+            from,
+            to,
+            days,
+            ..
+        } = part;
+        Self {
+            reason: *reason,
+            minor: *minor,
+            rate: rate.to_string(),
+            from: *from,
+            to: *to,
+            days: *days,
+        }
     }
 }
 
@@ -263,24 +362,47 @@ impl TransactionBody for WithdrawTimeDeposit {
                 format!("{} is denominated in {}", self.account, principal.currency),
             );
         }
-        if let ProductKind::FixedTerm { partial_withdrawal: false, .. } = opened.deposit.kind
+        if let ProductKind::FixedTerm {
+            partial_withdrawal: false,
+            ..
+        } = opened.deposit.kind
             && amount != principal
         {
-            return reject(Code::Rejected, "the product does not allow partial withdrawal before maturity");
+            return reject(
+                Code::Rejected,
+                "the product does not allow partial withdrawal before maturity",
+            );
         }
         let withdrawal = opened
             .deposit
-            .withdraw(amount.minor, opened.day, &catalog.rates, accounting_rules()?)
+            .withdraw(
+                amount.minor,
+                opened.day,
+                &catalog.rates,
+                accounting_rules()?,
+            )
             .map_err(rule_failure)?;
         let text = format!("withdrawal from {}", self.account);
-        opened.change(tx, withdrawal.remaining.as_ref(), &withdrawal.postings, &text).await?;
+        opened
+            .change(
+                tx,
+                withdrawal.remaining.as_ref(),
+                &withdrawal.postings,
+                &text,
+            )
+            .await?;
         let money = |minor| Money::new(minor, principal.currency);
         let withdrawn = WithdrawalReceipt {
             principal: amount,
             interest: money(withdrawal.interest_minor),
             tax: money(withdrawal.tax_minor),
             remaining: money(principal.minor - amount.minor),
-            parts: withdrawal.earned.parts.iter().map(InterestPeriod::of).collect(),
+            parts: withdrawal
+                .earned
+                .parts
+                .iter()
+                .map(InterestPeriod::of)
+                .collect(),
         };
         StoredResponse::json(StatusCode::CREATED, &withdrawn)
     }
@@ -308,7 +430,10 @@ impl TransactionBody for SetNotice {
             (Some(_), Some(pending)) => {
                 return reject(
                     Code::Rejected,
-                    format!("a notice for {} is pending; cancel it first", pending.withdraws),
+                    format!(
+                        "a notice for {} is pending; cancel it first",
+                        pending.withdraws
+                    ),
                 );
             }
             (None, None) => return reject(Code::Rejected, "there is no notice to cancel"),
@@ -319,7 +444,8 @@ impl TransactionBody for SetNotice {
             (Some((amount, on)), None) => {
                 let days = (on - opened.day).get_days();
                 let is_valid = amount.currency == deposit.principal.currency
-                    && (terms.withdrawal_min_minor..=deposit.principal.minor).contains(&amount.minor)
+                    && (terms.withdrawal_min_minor..=deposit.principal.minor)
+                        .contains(&amount.minor)
                     && days >= i32::from(terms.notice_days);
                 if !is_valid {
                     let detail = format!(
@@ -330,7 +456,11 @@ impl TransactionBody for SetNotice {
                 }
                 let left = terms.check_remainder(deposit.principal.minor - amount.minor);
                 left.map_err(|error| Failure::rejected(Code::Rejected, error.to_string()))?;
-                Some(Notice { given: opened.day, withdraws: on, minor: amount.minor })
+                Some(Notice {
+                    given: opened.day,
+                    withdraws: on,
+                    minor: amount.minor,
+                })
             }
         };
         let contract = Holding::Notice { deposit, notice };

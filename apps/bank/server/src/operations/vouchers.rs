@@ -133,14 +133,25 @@ impl VoucherRequest {
     pub(crate) fn check(&self, member: &str) -> Result<(Vec<Entry>, Money), Failure> {
         input::text(&self.text).map_err(Failure::Rejected)?;
         if self.text.trim().is_empty() {
-            return Err(Failure::rejected(Code::RequestInvalid, "text must not be empty"));
+            return Err(Failure::rejected(
+                Code::RequestInvalid,
+                "text must not be empty",
+            ));
         }
-        let malformed =
-            |_| Failure::rejected(Code::RequestInvalid, "branch must have 1 to 32 of a-z, 0-9 and '-'");
+        let malformed = |_| {
+            Failure::rejected(
+                Code::RequestInvalid,
+                "branch must have 1 to 32 of a-z, 0-9 and '-'",
+            )
+        };
         let place = booking_entity(member, &self.branch).map_err(malformed)?;
-        let entries = self.entries.iter().map(|entry| entry.read(&place)).collect::<Result<Vec<_>, _>>()?;
-        let total =
-            voucher::total(accounting_rules()?.chart, &entries).map_err(|error| invalid_voucher(&error))?;
+        let entries = self
+            .entries
+            .iter()
+            .map(|entry| entry.read(&place))
+            .collect::<Result<Vec<_>, _>>()?;
+        let total = voucher::total(accounting_rules()?.chart, &entries)
+            .map_err(|error| invalid_voucher(&error))?;
         // The same maximum as for any other posting.
         if total.minor > AMOUNT_MINOR_MAX {
             return Err(invalid_voucher(&VoucherError::TooLarge));
@@ -157,20 +168,28 @@ impl VoucherRequest {
 impl VoucherEntry {
     fn read(&self, place: &BookingEntity) -> Result<Entry, Failure> {
         let code = LedgerCode::parse(&self.code);
-        let code = code.map_err(|error| Failure::rejected(Code::RequestInvalid, error.to_string()))?;
+        let code =
+            code.map_err(|error| Failure::rejected(Code::RequestInvalid, error.to_string()))?;
         let side = match self.side {
             VoucherSide::Debit => Side::Debit,
             VoucherSide::Credit => Side::Credit,
         };
         let amount = self.amount.check().map_err(Failure::Rejected)?;
-        Ok(Entry { entity: place.clone(), code, side, amount })
+        Ok(Entry {
+            entity: place.clone(),
+            code,
+            side,
+            amount,
+        })
     }
 }
 
 fn invalid_voucher(error: &VoucherError) -> Failure {
     let detail = error.to_string();
     match error {
-        VoucherError::Count | VoucherError::Code(_) => Failure::rejected(Code::RequestInvalid, detail),
+        VoucherError::Count | VoucherError::Code(_) => {
+            Failure::rejected(Code::RequestInvalid, detail)
+        }
         VoucherError::Amount | VoucherError::TooLarge | VoucherError::Unbalanced(_) => {
             Failure::rejected(BankCode::AmountInvalid, detail)
         }
@@ -196,10 +215,26 @@ impl TransactionBody for PostVoucher<'_> {
         if let Some(day) = value_day {
             require_in_window(day, writer.day())?;
         }
-        let draft = NewPosting::new(Uuid::now_v7(), PostingKind::Voucher, BANK, total, &self.voucher.text);
+        let draft = NewPosting::new(
+            Uuid::now_v7(),
+            PostingKind::Voucher,
+            BANK,
+            total,
+            &self.voucher.text,
+        );
         let (key, receipt) = (Some(self.key.to_owned()), Receipt::of(&draft));
         let legs = entries.iter().map(gl_leg).collect();
-        writer.post(tx, vec![NewPosting { key, value_day, legs, ..draft }]).await?;
+        writer
+            .post(
+                tx,
+                vec![NewPosting {
+                    key,
+                    value_day,
+                    legs,
+                    ..draft
+                }],
+            )
+            .await?;
         StoredResponse::json(receipt.status(), &receipt)
     }
 }
@@ -223,14 +258,45 @@ impl TransactionBody for ReverseVoucher<'_> {
             ));
         }
         let (_, mut writer) = LockedAccounts::lock(tx, &[], entries.len()).await?;
-        let draft = NewPosting::new(Uuid::now_v7(), PostingKind::Reversal, BANK, voucher.amount, self.text);
-        let (key, reverses, receipt) = (Some(self.key.to_owned()), Some(self.posting), Receipt::of(&draft));
+        let draft = NewPosting::new(
+            Uuid::now_v7(),
+            PostingKind::Reversal,
+            BANK,
+            voucher.amount,
+            self.text,
+        );
+        let (key, reverses, receipt) = (
+            Some(self.key.to_owned()),
+            Some(self.posting),
+            Receipt::of(&draft),
+        );
         let reversed = |entry: &Entry| {
-            let side = if entry.side == Side::Debit { Side::Credit } else { Side::Debit };
-            gl_leg(&Entry { side, ..entry.clone() })
+            let side = if entry.side == Side::Debit {
+                Side::Credit
+            } else {
+                Side::Debit
+            };
+            gl_leg(&Entry {
+                side,
+                ..entry.clone()
+            })
         };
-        let (value_day, legs) = (Some(voucher.value_day), entries.iter().map(reversed).collect());
-        writer.post(tx, vec![NewPosting { key, reverses, value_day, legs, ..draft }]).await?;
+        let (value_day, legs) = (
+            Some(voucher.value_day),
+            entries.iter().map(reversed).collect(),
+        );
+        writer
+            .post(
+                tx,
+                vec![NewPosting {
+                    key,
+                    reverses,
+                    value_day,
+                    legs,
+                    ..draft
+                }],
+            )
+            .await?;
         tx.query(MARK_REVERSED, &[&self.posting]).await?;
         StoredResponse::json(receipt.status(), &receipt)
     }
@@ -243,13 +309,19 @@ pub(crate) async fn find(
     member: &str,
     posting: Uuid,
 ) -> Result<(VoucherView, Vec<Entry>), Failure> {
-    let missing =
-        || Failure::rejected(BankCode::PostingNotFound, format!("the member has no voucher {posting}"));
+    let missing = || {
+        Failure::rejected(
+            BankCode::PostingNotFound,
+            format!("the member has no voucher {posting}"),
+        )
+    };
     let row = tx.query_opt(sql, &[&posting]).await?.ok_or_else(missing)?;
     let rows = tx.query(ENTRIES, &[&posting]).await?;
     let entries = rows.iter().map(entry_of).collect::<Result<Vec<_>, _>>()?;
     let place = entries.first().map(|entry| entry.entity.clone());
-    let place = place.filter(|place| place.member.as_str() == member).ok_or_else(missing)?;
+    let place = place
+        .filter(|place| place.member.as_str() == member)
+        .ok_or_else(missing)?;
     Ok((VoucherView::from_row(&row, &place, &entries)?, entries))
 }
 
@@ -257,7 +329,12 @@ fn entry_of(row: &Row) -> Result<Entry, Failure> {
     let (place, code) = parse_gl_key(row.try_get("gl")?)?;
     let minor: i64 = row.try_get("amount_minor")?;
     let side = if minor > 0 { Side::Credit } else { Side::Debit };
-    Ok(Entry { entity: place, code, side, amount: Money::new(minor.saturating_abs(), currency_of(row)?) })
+    Ok(Entry {
+        entity: place,
+        code,
+        side,
+        amount: Money::new(minor.saturating_abs(), currency_of(row)?),
+    })
 }
 
 impl VoucherView {
@@ -265,8 +342,15 @@ impl VoucherView {
         let chart = accounting_rules()?.chart;
         let booked = |entry: &Entry| BookedEntry {
             code: entry.code.to_string(),
-            name: chart.get(entry.code).map(|account| account.english.clone()).unwrap_or_default(),
-            side: if entry.side == Side::Debit { VoucherSide::Debit } else { VoucherSide::Credit },
+            name: chart
+                .get(entry.code)
+                .map(|account| account.english.clone())
+                .unwrap_or_default(),
+            side: if entry.side == Side::Debit {
+                VoucherSide::Debit
+            } else {
+                VoucherSide::Credit
+            },
             amount: entry.amount,
         };
         Ok(Self {

@@ -35,31 +35,52 @@ impl TransactionBody for TurnoverBefore {
 
 /// The effect of the closing entries for a year-end trial balance.
 pub(crate) fn closing(trial: &TrialBalance) -> Result<TrialBalance, Failure> {
-    let postings =
-        closing_entries(accounting_rules()?.chart, trial).map_err(|error| internal_error(&error))?;
+    let postings = closing_entries(accounting_rules()?.chart, trial)
+        .map_err(|error| internal_error(&error))?;
     TrialBalance::of(accounting_rules()?.chart, postings.iter().flatten())
         .map_err(|error| internal_error(&error))
 }
 
 /// Posts the closing entries, one posting per member, branch and currency.
-pub(crate) async fn close(tx: &Transaction, day: Date, trial: &TrialBalance) -> Result<(), Failure> {
-    let postings =
-        closing_entries(accounting_rules()?.chart, trial).map_err(|error| internal_error(&error))?;
-    let drafts = postings.iter().map(|entries| draft(day, entries)).collect::<Result<Vec<_>, _>>()?;
+pub(crate) async fn close(
+    tx: &Transaction,
+    day: Date,
+    trial: &TrialBalance,
+) -> Result<(), Failure> {
+    let postings = closing_entries(accounting_rules()?.chart, trial)
+        .map_err(|error| internal_error(&error))?;
+    let drafts = postings
+        .iter()
+        .map(|entries| draft(day, entries))
+        .collect::<Result<Vec<_>, _>>()?;
     if drafts.is_empty() {
         return Ok(());
     }
-    let (_, mut writer) = LockedAccounts::lock(tx, &[], postings.iter().map(Vec::len).sum()).await?;
+    let (_, mut writer) =
+        LockedAccounts::lock(tx, &[], postings.iter().map(Vec::len).sum()).await?;
     writer.post(tx, drafts).await
 }
 
 fn draft(day: Date, entries: &[Entry]) -> Result<NewPosting, Failure> {
-    let first = entries.first().ok_or_else(|| Failure::internal("a year-end posting has no entries"))?;
+    let first = entries
+        .first()
+        .ok_or_else(|| Failure::internal("a year-end posting has no entries"))?;
     let mut debits = Money::zero(first.amount.currency);
     for entry in entries.iter().filter(|entry| entry.side == Side::Debit) {
-        debits = debits.checked_add(entry.amount).map_err(|error| internal_error(&error))?;
+        debits = debits
+            .checked_add(entry.amount)
+            .map_err(|error| internal_error(&error))?;
     }
-    let text = format!("end of {} at {}/{}", day.year(), first.entity.member, first.entity.branch);
+    let text = format!(
+        "end of {} at {}/{}",
+        day.year(),
+        first.entity.member,
+        first.entity.branch
+    );
     let draft = NewPosting::new(Uuid::now_v7(), PostingKind::YearEnd, BANK, debits, &text);
-    Ok(NewPosting { value_day: Some(day), legs: entries.iter().map(gl_leg).collect(), ..draft })
+    Ok(NewPosting {
+        value_day: Some(day),
+        legs: entries.iter().map(gl_leg).collect(),
+        ..draft
+    })
 }

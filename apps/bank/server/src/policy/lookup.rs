@@ -43,11 +43,20 @@ pub(crate) async fn denials(
             mandates.insert((row.try_get(0)?, row.try_get(1)?));
         }
     }
-    let denials = uses.iter().enumerate().filter_map(|(index, AccountUse { principal, account, owner })| {
-        let has_mandate =
-            !mandates.is_empty() && mandates.contains(&(account.to_string(), principal.claims().sub.clone()));
-        Some((index, principal.reach(mode, *owner, has_mandate).err()?))
-    });
+    let denials = uses.iter().enumerate().filter_map(
+        |(
+            index,
+            AccountUse {
+                principal,
+                account,
+                owner,
+            },
+        )| {
+            let has_mandate = !mandates.is_empty()
+                && mandates.contains(&(account.to_string(), principal.claims().sub.clone()));
+            Some((index, principal.reach(mode, *owner, has_mandate).err()?))
+        },
+    );
     Ok(denials.collect())
 }
 
@@ -63,15 +72,22 @@ pub(crate) async fn authorize(
     }
     let owner = owner(tx, resource).await?;
     let Resource::Account(account) = resource else {
-        return principal.reach(mode, owner.as_ref(), false).map_err(Failure::Rejected);
+        return principal
+            .reach(mode, owner.as_ref(), false)
+            .map_err(Failure::Rejected);
     };
-    let uses = [AccountUse { principal, account, owner: owner.as_ref() }];
+    let uses = [AccountUse {
+        principal,
+        account,
+        owner: owner.as_ref(),
+    }];
     match denials(tx, mode, &uses).await?.remove(&0) {
         Some(denial) => Err(Failure::Rejected(denial)),
         // Another member could open the account before the write runs.
-        None if owner.is_none() && mode == Mode::Write => {
-            Err(Failure::rejected(BankCode::AccountNotFound, format!("account {account} was not found")))
-        }
+        None if owner.is_none() && mode == Mode::Write => Err(Failure::rejected(
+            BankCode::AccountNotFound,
+            format!("account {account} was not found"),
+        )),
         None => Ok(()),
     }
 }
@@ -92,9 +108,15 @@ impl Delegation {
     }
 
     /// Applies member isolation in the receiving unit, which alone knows the account's member.
-    pub(crate) async fn reaches(&self, tx: &Transaction, account: AccountNumber) -> Result<bool, Failure> {
+    pub(crate) async fn reaches(
+        &self,
+        tx: &Transaction,
+        account: AccountNumber,
+    ) -> Result<bool, Failure> {
         Ok(self.group_wide
-            || owner(tx, Resource::Account(account)).await?.is_some_and(|owner| owner.member == self.member))
+            || owner(tx, Resource::Account(account))
+                .await?
+                .is_some_and(|owner| owner.member == self.member))
     }
 }
 
@@ -104,8 +126,17 @@ async fn owner(tx: &Transaction, resource: Resource<'_>) -> Result<Option<Owner>
         Resource::Account(account) => tx.query_opt(ACCOUNT, &[&account.to_string()]).await?,
         Resource::Customer(customer) => tx.query_opt(CUSTOMER, &[&customer]).await?,
         Resource::Member(member) => {
-            return Ok(Some(Owner { customer: None, member: Some(member.to_owned()) }));
+            return Ok(Some(Owner {
+                customer: None,
+                member: Some(member.to_owned()),
+            }));
         }
     };
-    row.map(|row| Ok(Owner { customer: row.try_get(0)?, member: row.try_get(1)? })).transpose()
+    row.map(|row| {
+        Ok(Owner {
+            customer: row.try_get(0)?,
+            member: row.try_get(1)?,
+        })
+    })
+    .transpose()
 }

@@ -57,7 +57,10 @@ pub(crate) fn denied(detail: impl Into<String>) -> Problem {
 /// The name to which idempotency keys are scoped. Officer numbers and channel names are unique only within a member.
 pub(crate) fn caller_name(claims: &Claims) -> String {
     let kind = claims.text("principal_type").unwrap_or_default();
-    let member = claims.text("member").filter(|_| kind != "customer").unwrap_or_default();
+    let member = claims
+        .text("member")
+        .filter(|_| kind != "customer")
+        .unwrap_or_default();
     format!("{kind}/{member}/{}", claims.sub)
 }
 
@@ -72,7 +75,9 @@ impl Principal {
             _ => return invalid("the claim principal_type must be customer, officer or channel"),
         };
         let subject = claims.sub.as_bytes();
-        if !(1..=SUBJECT_LEN_MAX).contains(&subject.len()) || !subject.iter().all(u8::is_ascii_graphic) {
+        if !(1..=SUBJECT_LEN_MAX).contains(&subject.len())
+            || !subject.iter().all(u8::is_ascii_graphic)
+        {
             return invalid(&format!(
                 "the claim sub must have 1 to {SUBJECT_LEN_MAX} visible ASCII characters"
             ));
@@ -97,7 +102,9 @@ impl Principal {
 
     /// The member that an officer or a channel acts for.
     pub(crate) fn member(&self) -> Option<&str> {
-        self.claims.text("member").filter(|_| self.kind != PrincipalType::Customer)
+        self.claims
+            .text("member")
+            .filter(|_| self.kind != PrincipalType::Customer)
     }
 
     /// True if the principal reaches all members. The centre's channels do; its officers only read across members.
@@ -108,7 +115,10 @@ impl Principal {
     /// Requires that the token grants the scope and that this type of principal can hold it, so that a misconfigured issuer
     /// cannot give a customer the bank's own powers.
     pub(crate) fn require(&self, scope: Scope) -> Result<(), Problem> {
-        let (centre, channel) = (self.member() == Some(CENTRE), self.kind == PrincipalType::Channel);
+        let (centre, channel) = (
+            self.member() == Some(CENTRE),
+            self.kind == PrincipalType::Channel,
+        );
         let (eligible, holders) = match scope {
             Scope::AccountsRead | Scope::AccountsOpen | Scope::Payments => (true, "all principals"),
             Scope::AccountsManage
@@ -117,7 +127,10 @@ impl Principal {
             | Scope::Credit
             | Scope::Corrections
             | Scope::Ledger
-            | Scope::Staff => (self.kind != PrincipalType::Customer, "officers and channels"),
+            | Scope::Staff => (
+                self.kind != PrincipalType::Customer,
+                "officers and channels",
+            ),
             Scope::Holds => (channel, "channels"),
             Scope::Approve => (self.kind == PrincipalType::Officer, "officers"),
             Scope::BusinessDay | Scope::Catalog => (centre, "officers and channels of member 0000"),
@@ -130,26 +143,39 @@ impl Principal {
         };
         let name = scope.name();
         if !eligible {
-            return Err(denied(format!("this operation requires {name}, which is reserved for {holders}")));
+            return Err(denied(format!(
+                "this operation requires {name}, which is reserved for {holders}"
+            )));
         }
         if !self.claims.scope.split(' ').any(|granted| granted == name) {
-            return Err(denied(format!("the token lacks the scope {name}; request a token that has it")));
+            return Err(denied(format!(
+                "the token lacks the scope {name}; request a token that has it"
+            )));
         }
         Ok(())
     }
 
     /// The ownership and member isolation rule. `owner` is `None` if the resource does not exist: staff then proceed to a 404,
     /// while a customer gets the same denial as for another customer's resource.
-    pub(crate) fn reach(&self, mode: Mode, owner: Option<&Owner>, has_mandate: bool) -> Result<(), Problem> {
+    pub(crate) fn reach(
+        &self,
+        mode: Mode,
+        owner: Option<&Owner>,
+        has_mandate: bool,
+    ) -> Result<(), Problem> {
         let Some(member) = self.member() else {
-            if has_mandate || owner.is_some_and(|owner| owner.customer.as_ref() == Some(&self.claims.sub)) {
+            if has_mandate
+                || owner.is_some_and(|owner| owner.customer.as_ref() == Some(&self.claims.sub))
+            {
                 return Ok(());
             }
             return Err(denied(
                 "customers access only their own data and accounts for which they hold a mandate",
             ));
         };
-        if self.is_group_wide(mode) || owner.is_none_or(|owner| owner.member.as_deref() == Some(member)) {
+        if self.is_group_wide(mode)
+            || owner.is_none_or(|owner| owner.member.as_deref() == Some(member))
+        {
             return Ok(());
         }
         Err(denied(format!(

@@ -150,7 +150,8 @@ impl Scope {
             ("GET", "accounts/{account}/events") => Self::Events,
             (
                 "POST",
-                "accounts/{account}/business-day/cut-off" | "accounts/{account}/business-day/closing-hold",
+                "accounts/{account}/business-day/cut-off"
+                | "accounts/{account}/business-day/closing-hold",
             ) => Self::BusinessDay,
             ("PUT", "members/{member}")
             | (
@@ -168,12 +169,18 @@ impl Scope {
                 | "rates/{name}/publication"
                 | "rates/{name}/table/publication",
             ) => Self::Publish,
-            ("PUT", "members/{member}/officers/{officer}" | "members/{member}/limits") => Self::Staff,
+            ("PUT", "members/{member}/officers/{officer}" | "members/{member}/limits") => {
+                Self::Staff
+            }
             (
                 "POST",
-                "accounts/{account}/orders/{order}/approval" | "accounts/{account}/orders/{order}/rejection",
+                "accounts/{account}/orders/{order}/approval"
+                | "accounts/{account}/orders/{order}/rejection",
             ) => Self::Approve,
-            ("GET", "imports/{key}" | "imports/{key}/{import}" | "imports/{key}/{import}/counts")
+            (
+                "GET",
+                "imports/{key}" | "imports/{key}/{import}" | "imports/{key}/{import}/counts",
+            )
             | ("POST", "imports/{key}/{import}/lookup" | "imports/{key}/{import}/totals") => {
                 Self::ImportsRead
             }

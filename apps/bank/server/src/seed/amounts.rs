@@ -18,8 +18,11 @@ const PERSONAL_BALANCES: &Distribution = &[
     (8, 60_000..250_000),
     (2, 250_000..1_500_000),
 ];
-const COMPANY_BALANCES: &Distribution =
-    &[(50, 100_000..400_000), (38, 400_000..2_000_000), (12, 2_000_000..20_000_000)];
+const COMPANY_BALANCES: &Distribution = &[
+    (50, 100_000..400_000),
+    (38, 400_000..2_000_000),
+    (12, 2_000_000..20_000_000),
+];
 /// Thousands of yuan in a time deposit, and its months.
 const SAVED: &Distribution = &[(50, 2..20), (38, 20..80), (12, 80..500)];
 const MONTHS: [u16; 6] = [3, 6, 12, 24, 36, 60];
@@ -57,7 +60,11 @@ impl Payment {
         };
         let Range { start, end } = reason.yuan;
         let fen = start * FEN_PER_YUAN + draw(number, "amount", (end - start) * FEN_PER_YUAN);
-        Self { is_reversed: is_back, text: reason.text, minor: minor(fen.next_multiple_of(reason.fen)) }
+        Self {
+            is_reversed: is_back,
+            text: reason.text,
+            minor: minor(fen.next_multiple_of(reason.fen)),
+        }
     }
 }
 
@@ -70,10 +77,18 @@ pub(super) struct Term {
 impl Customer {
     /// Opening deposit in fen. The first account also receives the time deposit's principal.
     pub(super) fn opening_balance(self, account: u64) -> i64 {
-        let over = if self.trade().is_some() { COMPANY_BALANCES } else { PERSONAL_BALANCES };
+        let over = if self.trade().is_some() {
+            COMPANY_BALANCES
+        } else {
+            PERSONAL_BALANCES
+        };
         let number = nth(self.number, account);
-        let own = sample(number, "balance", over) * FEN_PER_YUAN + draw(number, "fen", FEN_PER_YUAN);
-        let aside = self.saving().filter(|_| account == 0).map_or(0, |saving| saving.minor);
+        let own =
+            sample(number, "balance", over) * FEN_PER_YUAN + draw(number, "fen", FEN_PER_YUAN);
+        let aside = self
+            .saving()
+            .filter(|_| account == 0)
+            .map_or(0, |saving| saving.minor);
         minor(own) + aside
     }
 
@@ -87,7 +102,13 @@ impl Customer {
         self.term("loan", PER_BORROWER, LENT, &[12, 24, 36])
     }
 
-    fn term(self, purpose: &str, one_in: u64, thousands: &Distribution, months: &[u16]) -> Option<Term> {
+    fn term(
+        self,
+        purpose: &str,
+        one_in: u64,
+        thousands: &Distribution,
+        months: &[u16],
+    ) -> Option<Term> {
         let has = self.trade().is_none() && draw(self.number, purpose, one_in) == 0;
         has.then(|| Term {
             minor: minor(sample(self.number, "thousands", thousands) * 1_000 * FEN_PER_YUAN),

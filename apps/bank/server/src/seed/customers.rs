@@ -22,7 +22,11 @@ pub(super) struct Member {
 }
 
 const fn member(id: &'static str, county: &'static str, branches: u64) -> Member {
-    Member { id, county, branches }
+    Member {
+        id,
+        county,
+        branches,
+    }
 }
 
 /// Members of varying size.
@@ -93,7 +97,13 @@ pub(super) struct CustomerRow {
 impl Customer {
     /// Most people have one current account, some two, few three.
     pub(super) fn accounts(self) -> u64 {
-        weighted(self.number, "accounts", &[(6, 1), (3, 2), (1, 3)], |(share, _)| *share).1
+        weighted(
+            self.number,
+            "accounts",
+            &[(6, 1), (3, 2), (1, 3)],
+            |(share, _)| *share,
+        )
+        .1
     }
 
     pub(super) fn id(self) -> String {
@@ -110,12 +120,16 @@ impl Customer {
     }
 
     pub(super) fn branch(self) -> String {
-        format!("{:04}", 1 + draw(self.number, "branch", self.member().branches))
+        format!(
+            "{:04}",
+            1 + draw(self.number, "branch", self.member().branches)
+        )
     }
 
     /// The industry of a company; `None` for a person.
     pub(super) fn trade(self) -> Option<&'static Trade> {
-        (draw(self.number, "company", PER_COMPANY) == 0).then(|| one_of(self.number, "trade", &TRADES))
+        (draw(self.number, "company", PER_COMPANY) == 0)
+            .then(|| one_of(self.number, "trade", &TRADES))
     }
 
     /// Builds the row, validated as of the document's issue date.
@@ -137,10 +151,17 @@ impl Customer {
                 person: None,
             });
         };
-        let licence = DocumentBody::CreditCode { number: self.credit_code(trade) };
+        let licence = DocumentBody::CreditCode {
+            number: self.credit_code(trade),
+        };
         Ok(CustomerRow {
             customer,
-            name: format!("{}{}{}", self.member().county, self.word("brand", BRANDS, 2), trade.name),
+            name: format!(
+                "{}{}{}",
+                self.member().county,
+                self.word("brand", BRANDS, 2),
+                trade.name
+            ),
             kind: "company",
             birth_date: None,
             identity: identity_key(&licence.check(valid_from)?),
@@ -166,8 +187,16 @@ impl Customer {
             ResidentId::parse(number, valid_from).is_ok()
         });
         // Even sequence numbers denote women.
-        let given = if sequence.is_multiple_of(2) { WOMEN } else { MEN };
-        let length = if draw(self.number, "short", 4) == 0 { 1 } else { 2 };
+        let given = if sequence.is_multiple_of(2) {
+            WOMEN
+        } else {
+            MEN
+        };
+        let length = if draw(self.number, "short", 4) == 0 {
+            1
+        } else {
+            2
+        };
         PersonBody {
             name: self.word("surname", SURNAMES, 1) + &self.word("given", given, length),
             birth_date,
@@ -179,14 +208,22 @@ impl Customer {
 
     fn credit_code(self, trade: &Trade) -> String {
         let county = self.member().county_code(0);
-        let body = format!("{}{county}{}", trade.register, organisation(&format!("{:08}", self.number)));
-        with_check_character(&body, "0123456789ABCDEFGHJKLMNPQRTUWXY", |code| CreditCode::parse(code).is_ok())
+        let body = format!(
+            "{}{county}{}",
+            trade.register,
+            organisation(&format!("{:08}", self.number))
+        );
+        with_check_character(&body, "0123456789ABCDEFGHJKLMNPQRTUWXY", |code| {
+            CreditCode::parse(code).is_ok()
+        })
     }
 
     /// Draws `length` characters.
     fn word(self, purpose: &str, of: &str, length: u64) -> String {
         let characters: Vec<char> = of.chars().collect();
-        (0..length).map(|at| one_of(nth(self.number, at), purpose, &characters)).collect()
+        (0..length)
+            .map(|at| one_of(nth(self.number, at), purpose, &characters))
+            .collect()
     }
 }
 
@@ -203,14 +240,19 @@ fn valid_until(birth_date: Date, valid_from: Date) -> Option<Date> {
 
 /// Appends the valid check character.
 fn with_check_character(body: &str, characters: &str, is_valid: impl Fn(&str) -> bool) -> String {
-    let mut all = characters.chars().map(|character| format!("{body}{character}"));
+    let mut all = characters
+        .chars()
+        .map(|character| format!("{body}{character}"));
     all.find(|number| is_valid(number)).unwrap_or_default()
 }
 
 /// Appends the modulo-11 check character of GB 11714 to eight characters.
 fn organisation(body: &str) -> String {
     let values = body.chars().filter_map(|character| character.to_digit(36));
-    let sum: u32 = values.zip([3, 7, 9, 10, 5, 8, 4, 2]).map(|(value, weight)| value * weight).sum();
+    let sum: u32 = values
+        .zip([3, 7, 9, 10, 5, 8, 4, 2])
+        .map(|(value, weight)| value * weight)
+        .sum();
     let check = ["0", "X", "9", "8", "7", "6", "5", "4", "3", "2", "1"];
     body.to_owned() + check[index((sum % 11).into())]
 }
@@ -224,7 +266,9 @@ mod tests {
     use super::*;
 
     fn of(number: u64) -> CustomerRow {
-        Customer { number }.row().unwrap_or_else(|problem| panic!("{number}: {problem:?}"))
+        Customer { number }
+            .row()
+            .unwrap_or_else(|problem| panic!("{number}: {problem:?}"))
     }
 
     #[test]
@@ -252,16 +296,27 @@ mod tests {
             let id = ResidentId::parse(number, person.valid_from).unwrap();
             let given = if id.sex() == Sex::Female { WOMEN } else { MEN };
             assert!(
-                person.name.chars().skip(1).all(|character| given.contains(character)),
+                person
+                    .name
+                    .chars()
+                    .skip(1)
+                    .all(|character| given.contains(character)),
                 "{}",
                 person.name
             );
             assert_eq!(id.region()[..4], PREFECTURE.to_string());
-            assert!(person.valid_until.is_none_or(|until| until >= date(2030, 1, 1)));
+            assert!(
+                person
+                    .valid_until
+                    .is_none_or(|until| until >= date(2030, 1, 1))
+            );
         }
         let [young, grown, old] = [date(1994, 1, 2), date(1994, 1, 1), date(1974, 1, 1)]
             .map(|birth_date| valid_until(birth_date, date(2020, 1, 1)));
-        assert_eq!((young, grown, old), (Some(date(2030, 1, 1)), Some(date(2040, 1, 1)), None));
+        assert_eq!(
+            (young, grown, old),
+            (Some(date(2030, 1, 1)), Some(date(2040, 1, 1)), None)
+        );
     }
 
     #[test]
@@ -274,12 +329,19 @@ mod tests {
     fn customers_spread_over_branches() {
         let mut customers = BTreeMap::<_, u32>::new();
         for customer in (0..10_000).map(|number| Customer { number }) {
-            *customers.entry((customer.member().id, customer.branch())).or_default() += 1;
+            *customers
+                .entry((customer.member().id, customer.branch()))
+                .or_default() += 1;
         }
         let branches: u64 = MEMBERS.iter().map(|member| member.branches).sum();
         assert_eq!(customers.len() as u64, branches);
-        assert!(customers.values().all(|count| (50..200).contains(count)), "{customers:?}");
-        let accounts: u64 = (0..1_000).map(|number| Customer { number }.accounts()).sum();
+        assert!(
+            customers.values().all(|count| (50..200).contains(count)),
+            "{customers:?}"
+        );
+        let accounts: u64 = (0..1_000)
+            .map(|number| Customer { number }.accounts())
+            .sum();
         assert!((1_400..1_600).contains(&accounts), "{accounts}");
     }
 }

@@ -26,21 +26,43 @@ pub(super) struct Trade {
 }
 
 const fn company(name: &'static str, pays: Reason, takes: Reason) -> Trade {
-    Trade { name, register: "91", pays, charges: takes }
+    Trade {
+        name,
+        register: "91",
+        pays,
+        charges: takes,
+    }
 }
 
 const fn cooperative(name: &'static str, pays: Reason, takes: Reason) -> Trade {
-    Trade { name, register: "93", pays, charges: takes }
+    Trade {
+        name,
+        register: "93",
+        pays,
+        charges: takes,
+    }
 }
 
 const WAGES: Reason = reason("代发工资", 2_600..9_800, 1);
 pub(super) const TRADES: [Trade; 8] = [
-    company("粮油购销有限公司", reason("粮食收购款", 1_500..18_000, 10), reason("大米", 60..400, 50)),
+    company(
+        "粮油购销有限公司",
+        reason("粮食收购款", 1_500..18_000, 10),
+        reason("大米", 60..400, 50),
+    ),
     company("农资有限公司", WAGES, reason("化肥", 120..2_400, 500)),
     company("供电有限公司", WAGES, reason("电费", 30..450, 1)),
     company("自来水有限公司", WAGES, reason("水费", 12..90, 1)),
-    company("建筑工程有限公司", WAGES, reason("装修款", 1_000..20_000, 10_000)),
-    company("驾驶培训有限公司", WAGES, reason("学费", 2_800..4_600, 10_000)),
+    company(
+        "建筑工程有限公司",
+        WAGES,
+        reason("装修款", 1_000..20_000, 10_000),
+    ),
+    company(
+        "驾驶培训有限公司",
+        WAGES,
+        reason("学费", 2_800..4_600, 10_000),
+    ),
     cooperative(
         "生猪养殖专业合作社",
         reason("生猪收购款", 2_000..16_000, 10),

@@ -103,39 +103,93 @@ fn document(rows: &impl Serialize) -> Result<serde_json::Value, Failure> {
 
 impl<'t> Onboarding<'t> {
     pub(super) async fn open(tx: &'t Transaction) -> Result<Self, Failure> {
-        Ok(Self { tx, day: open_day(tx).await?, catalog: Catalog::read(tx).await? })
+        Ok(Self {
+            tx,
+            day: open_day(tx).await?,
+            catalog: Catalog::read(tx).await?,
+        })
     }
 
     /// Inserts customers and returns the new ones.
-    pub(super) async fn insert_customers(&self, customers: &[Customer]) -> Result<Vec<Customer>, Failure> {
+    pub(super) async fn insert_customers(
+        &self,
+        customers: &[Customer],
+    ) -> Result<Vec<Customer>, Failure> {
         let rows = customers.iter().map(|customer| customer.row());
         let rows: Vec<CustomerRow> = rows.collect::<Result<_, _>>().map_err(Failure::Rejected)?;
-        let inserted = self.tx.query(INSERT_CUSTOMERS, &[&document(&rows)?]).await?;
-        let inserted: HashSet<&str> = inserted.iter().map(|row| row.try_get(0)).collect::<Result<_, _>>()?;
-        Ok(customers.iter().filter(|customer| inserted.contains(&*customer.id())).copied().collect())
+        let inserted = self
+            .tx
+            .query(INSERT_CUSTOMERS, &[&document(&rows)?])
+            .await?;
+        let inserted: HashSet<&str> = inserted
+            .iter()
+            .map(|row| row.try_get(0))
+            .collect::<Result<_, _>>()?;
+        Ok(customers
+            .iter()
+            .filter(|customer| inserted.contains(&*customer.id()))
+            .copied()
+            .collect())
     }
 
-    pub(super) async fn open_current(&self, holders: &[Customer]) -> Result<Vec<CurrentAccount>, Failure> {
-        let each = holders.iter().flat_map(|holder| (0..holder.accounts()).map(|nth| (*holder, nth)));
+    pub(super) async fn open_current(
+        &self,
+        holders: &[Customer],
+    ) -> Result<Vec<CurrentAccount>, Failure> {
+        let each = holders
+            .iter()
+            .flat_map(|holder| (0..holder.accounts()).map(|nth| (*holder, nth)));
         let each: Vec<(Customer, u64)> = each.collect();
-        let product = |holder: Customer| if holder.trade().is_some() { COMPANY } else { PERSONAL };
-        let accounts = each.iter().map(|(holder, _)| (*holder, product(*holder), 0));
+        let product = |holder: Customer| {
+            if holder.trade().is_some() {
+                COMPANY
+            } else {
+                PERSONAL
+            }
+        };
+        let accounts = each
+            .iter()
+            .map(|(holder, _)| (*holder, product(*holder), 0));
         let numbers = self.open_accounts(accounts.collect()).await?;
         let opened = each.into_iter().zip(numbers);
-        Ok(opened.map(|((holder, nth), number)| CurrentAccount { holder, nth, number }).collect())
+        Ok(opened
+            .map(|((holder, nth), number)| CurrentAccount {
+                holder,
+                nth,
+                number,
+            })
+            .collect())
     }
 
     /// Opens time deposits, which the caller must fund.
-    pub(super) async fn open_savings(&self, page: &[CurrentAccount]) -> Result<Vec<Saving>, Failure> {
-        let accounts = first_of(page, Customer::saving).map(|(from, _)| (from.holder, TERM, BANK_MANAGED));
+    pub(super) async fn open_savings(
+        &self,
+        page: &[CurrentAccount],
+    ) -> Result<Vec<Saving>, Failure> {
+        let accounts =
+            first_of(page, Customer::saving).map(|(from, _)| (from.holder, TERM, BANK_MANAGED));
         let numbers = self.open_accounts(accounts.collect()).await?;
         let (mut savings, mut held) = (Vec::new(), Vec::new());
         for ((from, term), account) in first_of(page, Customer::saving).zip(numbers) {
             let (amount, months) = (yuan(term.minor), Some(term.months));
-            let order = OpenTimeDeposit { from: from.number, product: TERM, amount, months, renews: None };
+            let order = OpenTimeDeposit {
+                from: from.number,
+                product: TERM,
+                amount,
+                months,
+                renews: None,
+            };
             let (_, product) = self.offered(from.holder, TERM)?;
-            held.push((account, from.number, order.contract(product, &self.catalog, self.day)?));
-            savings.push(Saving { account, holder: from.holder, order });
+            held.push((
+                account,
+                from.number,
+                order.contract(product, &self.catalog, self.day)?,
+            ));
+            savings.push(Saving {
+                account,
+                holder: from.holder,
+                order,
+            });
         }
         time_deposits::insert_contracts(self.tx, self.day, &held).await?;
         Ok(savings)
@@ -146,7 +200,13 @@ impl<'t> Onboarding<'t> {
         for (into, term) in first_of(page, Customer::loan) {
             let (product, amount) = (LOAN.to_owned(), yuan(term.minor));
             let method = Method::EqualInstalments;
-            let loan = DisburseLoan { deposit: into.number, product, amount, method, months: term.months };
+            let loan = DisburseLoan {
+                deposit: into.number,
+                product,
+                amount,
+                method,
+                months: term.months,
+            };
             loan.run(self.tx).await?;
         }
         Ok(())
@@ -154,8 +214,13 @@ impl<'t> Onboarding<'t> {
 
     /// The version of a product that is on offer to a customer.
     fn offered(&self, holder: Customer, product: &str) -> Result<(u32, &Product), Failure> {
-        let offer = self.catalog.line(product)?.on_offer(holder.member().id, "", self.day);
-        offer.map_err(|error| Failure::rejected(BankCode::ProductNotOffered, format!("{product}: {error}")))
+        let offer = self
+            .catalog
+            .line(product)?
+            .on_offer(holder.member().id, "", self.day);
+        offer.map_err(|error| {
+            Failure::rejected(BankCode::ProductNotOffered, format!("{product}: {error}"))
+        })
     }
 
     /// Opens accounts, given as (holder, product, block bits).
@@ -165,13 +230,15 @@ impl<'t> Onboarding<'t> {
     ) -> Result<Vec<AccountNumber>, Failure> {
         let count = i64::try_from(accounts.len()).unwrap_or(i64::MAX);
         let serials = self.tx.query(SERIALS, &[&count]).await?;
-        let (mut numbers, mut rows) =
-            (Vec::with_capacity(accounts.len()), Vec::with_capacity(accounts.len()));
+        let (mut numbers, mut rows) = (
+            Vec::with_capacity(accounts.len()),
+            Vec::with_capacity(accounts.len()),
+        );
         for ((holder, product, blocks), row) in accounts.into_iter().zip(&serials) {
             let serial = u64::try_from(row.try_get::<_, i64>(0)?).ok();
             let number = serial.and_then(|serial| AccountNumber::new(holder.slot(), serial));
-            let number =
-                number.ok_or_else(|| Failure::internal("the unit's account numbers are exhausted"))?;
+            let number = number
+                .ok_or_else(|| Failure::internal("the unit's account numbers are exhausted"))?;
             numbers.push(number);
             rows.push(Row {
                 account: number.to_string(),
@@ -190,8 +257,12 @@ impl<'t> Onboarding<'t> {
 
 impl Saving {
     /// The posting that funds the deposit.
-    pub(super) fn funding_posting(&self, accounts: &mut LockedAccounts) -> Result<NewPosting, Failure> {
+    pub(super) fn funding_posting(
+        &self,
+        accounts: &mut LockedAccounts,
+    ) -> Result<NewPosting, Failure> {
         let at = booking_entity(self.holder.member().id, &self.holder.branch())?;
-        self.order.funding_posting(self.account, (&at, &product_class(PERSONAL)), accounts)
+        self.order
+            .funding_posting(self.account, (&at, &product_class(PERSONAL)), accounts)
     }
 }

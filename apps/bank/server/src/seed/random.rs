@@ -5,8 +5,9 @@ use std::ops::Range;
 /// One of the numbers below `limit`: FNV-1a over the purpose, mixed by the finalizer of `MurmurHash3`.
 pub(super) fn draw(number: u64, purpose: &str, limit: u64) -> u64 {
     let begin = number.wrapping_add(1).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-    let mut mixed =
-        purpose.bytes().fold(begin, |mixed, byte| (mixed ^ u64::from(byte)).wrapping_mul(0x0100_0000_01B3));
+    let mut mixed = purpose.bytes().fold(begin, |mixed, byte| {
+        (mixed ^ u64::from(byte)).wrapping_mul(0x0100_0000_01B3)
+    });
     for factor in [0xFF51_AFD7_ED55_8CCD, 0xC4CE_B9FE_1A85_EC53] {
         mixed = (mixed ^ (mixed >> 33)).wrapping_mul(factor);
     }
@@ -28,7 +29,12 @@ pub(super) fn one_of<'t, T>(number: u64, purpose: &str, all: &'t [T]) -> &'t T {
 }
 
 /// Chooses in proportion to the weights.
-pub(super) fn weighted<'t, T>(number: u64, purpose: &str, all: &'t [T], weight: impl Fn(&T) -> u64) -> &'t T {
+pub(super) fn weighted<'t, T>(
+    number: u64,
+    purpose: &str,
+    all: &'t [T],
+    weight: impl Fn(&T) -> u64,
+) -> &'t T {
     let mut left = draw(number, purpose, all.iter().map(&weight).sum());
     let mut others = all;
     while let [first, rest @ ..] = others
@@ -63,9 +69,12 @@ mod tests {
         for (count, expected) in counts.into_iter().zip([1_000, 6_000, 3_000]) {
             assert!(count.abs_diff(expected) < 300, "{counts:?}");
         }
-        let drawn: Vec<u64> =
-            (0..1_000).map(|number| sample(number, "test", &[(90, 0..10), (10, 10..1_000)])).collect();
-        assert!(drawn.contains(&0) && drawn.contains(&9) && drawn.iter().all(|drawn| *drawn < 1_000));
+        let drawn: Vec<u64> = (0..1_000)
+            .map(|number| sample(number, "test", &[(90, 0..10), (10, 10..1_000)]))
+            .collect();
+        assert!(
+            drawn.contains(&0) && drawn.contains(&9) && drawn.iter().all(|drawn| *drawn < 1_000)
+        );
         let many = drawn.iter().filter(|drawn| **drawn >= 10).count();
         assert!((60..140).contains(&many), "{many}");
     }

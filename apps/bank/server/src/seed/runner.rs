@@ -54,11 +54,13 @@ pub async fn seed(
     unit.write(&SetFillFactor(HALF_FILL)).await?;
     // Include all accounts of the last customer, so that a larger bank extends a smaller one.
     let mut before = 0;
-    let customers = (0..).map(|number| Customer { number }).take_while(move |customer| {
-        let wanted = before < accounts;
-        before += customer.accounts();
-        wanted
-    });
+    let customers = (0..)
+        .map(|number| Customer { number })
+        .take_while(move |customer| {
+            let wanted = before < accounts;
+            before += customer.accounts();
+            wanted
+        });
     let mut all = stream::iter(customers.clone()).chunks(CLAIMS);
     while let Some(batch) = all.next().await {
         unit.write(&SeedClaims(unit, batch)).await?;
@@ -82,14 +84,18 @@ impl TransactionBody for SeedClaims<'_> {
     async fn run(&self, tx: &Transaction) -> Result<(), Failure> {
         let (mut digests, mut customers) = (Vec::new(), Vec::new());
         for customer in &self.1 {
-            let claim =
-                IdentityClaim::new(&customer.row().map_err(Failure::Rejected)?.identity, &customer.id());
+            let claim = IdentityClaim::new(
+                &customer.row().map_err(Failure::Rejected)?.identity,
+                &customer.id(),
+            );
             if self.0.unit().owns(claim.slot()) {
                 digests.push(claim.digest);
                 customers.push(claim.customer);
             }
         }
-        tx.query(INSERT_CLAIMS, &[&digests, &customers]).await.map(drop)
+        tx.query(INSERT_CLAIMS, &[&digests, &customers])
+            .await
+            .map(drop)
     }
 }
 
@@ -108,8 +114,10 @@ struct SeedReferenceData;
 impl TransactionBody for SeedReferenceData {
     type Output = ();
     async fn run(&self, tx: &Transaction) -> Result<(), Failure> {
-        let (members, names): (Vec<_>, Vec<_>) =
-            MEMBERS.iter().map(|member| (member.id, member.name())).unzip();
+        let (members, names): (Vec<_>, Vec<_>) = MEMBERS
+            .iter()
+            .map(|member| (member.id, member.name()))
+            .unzip();
         tx.query(NAME, &[&members, &names]).await?;
         let items: Vec<CatalogItem> =
             serde_json::from_str(PRODUCTS).map_err(|error| internal_error(&error))?;
@@ -140,9 +148,15 @@ impl TransactionBody for SeedBatch {
 }
 
 /// Posts opening deposits, time deposit funding and payments.
-async fn post(tx: &Transaction, batch: &[CurrentAccount], savings: &[Saving]) -> Result<(), Failure> {
+async fn post(
+    tx: &Transaction,
+    batch: &[CurrentAccount],
+    savings: &[Saving],
+) -> Result<(), Failure> {
     let numbers = batch.iter().map(|account| account.number);
-    let numbers: Vec<_> = numbers.chain(savings.iter().map(|saving| saving.account)).collect();
+    let numbers: Vec<_> = numbers
+        .chain(savings.iter().map(|saving| saving.account))
+        .collect();
     let postings = batch.len() * index(1 + PAYMENTS) + savings.len();
     let (mut accounts, mut writer) = LockedAccounts::lock(tx, &numbers, 2 * postings).await?;
     let mut drafts = Vec::with_capacity(postings);
@@ -152,22 +166,45 @@ async fn post(tx: &Transaction, batch: &[CurrentAccount], savings: &[Saving]) ->
     for saving in savings {
         drafts.push(saving.funding_posting(&mut accounts)?);
     }
-    let companies: Vec<&CurrentAccount> =
-        batch.iter().filter(|account| account.holder.trade().is_some()).collect();
+    let companies: Vec<&CurrentAccount> = batch
+        .iter()
+        .filter(|account| account.holder.trade().is_some())
+        .collect();
     for at in 0..PAYMENTS {
-        drafts.extend(batch.iter().filter_map(|one| pay(one, at, (batch, &companies), &mut accounts)));
+        drafts.extend(
+            batch
+                .iter()
+                .filter_map(|one| pay(one, at, (batch, &companies), &mut accounts)),
+        );
     }
     writer.post(tx, drafts).await
 }
 
-fn opening_deposit(account: &CurrentAccount, accounts: &mut LockedAccounts) -> Result<NewPosting, Failure> {
-    let (number, amount) = (account.number, yuan(account.holder.opening_balance(account.nth)));
-    let leg = accounts.get(number).and_then(|account| account.credit(amount.minor));
+fn opening_deposit(
+    account: &CurrentAccount,
+    accounts: &mut LockedAccounts,
+) -> Result<NewPosting, Failure> {
+    let (number, amount) = (
+        account.number,
+        yuan(account.holder.opening_balance(account.nth)),
+    );
+    let leg = accounts
+        .get(number)
+        .and_then(|account| account.credit(amount.minor));
     let cash = Leg::internal(CASH, yuan(-amount.minor));
     let legs = vec![cash, leg.map_err(Failure::Rejected)?];
-    let head =
-        NewPosting::new(Uuid::now_v7(), PostingKind::Deposit, &number.to_string(), amount, "原系统余额转入");
-    Ok(NewPosting { key: Some(format!("seed-{number}-0")), legs, ..head })
+    let head = NewPosting::new(
+        Uuid::now_v7(),
+        PostingKind::Deposit,
+        &number.to_string(),
+        amount,
+        "原系统余额转入",
+    );
+    Ok(NewPosting {
+        key: Some(format!("seed-{number}-0")),
+        legs,
+        ..head
+    })
 }
 
 /// An account's n-th payment; `None` if payer and payee are the same or funds are insufficient.
@@ -185,7 +222,11 @@ fn pay(
         *one_of(number, "other", companies)
     };
     let payment = Payment::between(one.holder, other.holder, number);
-    let (from, to) = if payment.is_reversed { (other, one) } else { (one, other) };
+    let (from, to) = if payment.is_reversed {
+        (other, one)
+    } else {
+        (one, other)
+    };
     let balance = accounts.get(from.number).ok()?.balance_minor;
     if from.holder.number == to.holder.number || balance < payment.minor + RESERVE_MINOR {
         return None;
@@ -193,7 +234,18 @@ fn pay(
     let amount = yuan(payment.minor);
     let legs = accounts.transfer(from.number, to.number, amount).ok()?;
     let payer = from.number.to_string();
-    let head = NewPosting::new(Uuid::now_v7(), PostingKind::Transfer, &payer, amount, payment.text);
+    let head = NewPosting::new(
+        Uuid::now_v7(),
+        PostingKind::Transfer,
+        &payer,
+        amount,
+        payment.text,
+    );
     let key = Some(format!("seed-{}-{}", one.number, at + 1));
-    Some(NewPosting { key, to_account: Some(to.number.to_string()), legs: legs.into(), ..head })
+    Some(NewPosting {
+        key,
+        to_account: Some(to.number.to_string()),
+        legs: legs.into(),
+        ..head
+    })
 }

@@ -39,24 +39,41 @@ pub(crate) async fn lock(
     let names: Vec<String> = sources.iter().map(ToString::to_string).collect();
     let mut later: BTreeMap<AccountNumber, i64> = BTreeMap::new();
     for row in tx.query(LATER, &[&names, &day]).await? {
-        later.insert(parse_account_number(row.try_get("account")?)?, row.try_get("minor")?);
+        later.insert(
+            parse_account_number(row.try_get("account")?)?,
+            row.try_get("minor")?,
+        );
     }
     let suspended = kyc_suspended(tx, &mut accounts, sources).await?;
     let mut available = BTreeMap::new();
     for source in sources {
-        let Ok(account) = accounts.get(*source) else { continue };
-        let closing_balance = account.balance_minor.saturating_sub(later.get(source).copied().unwrap_or(0));
+        let Ok(account) = accounts.get(*source) else {
+            continue;
+        };
+        let closing_balance = account
+            .balance_minor
+            .saturating_sub(later.get(source).copied().unwrap_or(0));
         // States and blocks that stop the holder also stop collection.
         let blocked = if suspended.contains(source) {
             // The account's own state and blocks still apply.
-            let blocked = account.state().permits(AccountAction::Debit, writer.day()).ok();
+            let blocked = account
+                .state()
+                .permits(AccountAction::Debit, writer.day())
+                .ok();
             blocked.map(|blocked| blocked.map_or(0, |blocked| blocked.minor))
         } else {
-            account.blocked_minor(AccountAction::Debit).ok().map(Option::unwrap_or_default)
+            account
+                .blocked_minor(AccountAction::Debit)
+                .ok()
+                .map(Option::unwrap_or_default)
         };
-        let Some(blocked_minor) = blocked else { continue };
+        let Some(blocked_minor) = blocked else {
+            continue;
+        };
         let held = account.held_minor.saturating_add(blocked_minor);
-        let free = closing_balance.min(account.balance_minor).saturating_sub(held);
+        let free = closing_balance
+            .min(account.balance_minor)
+            .saturating_sub(held);
         if free > 0 {
             available.insert(*source, free);
         }
@@ -72,7 +89,10 @@ async fn kyc_suspended(
 ) -> Result<BTreeSet<AccountNumber>, Failure> {
     let mut restricted = Vec::new();
     for source in sources {
-        if accounts.get(*source).is_ok_and(|account| account.restrictions.is_some()) {
+        if accounts
+            .get(*source)
+            .is_ok_and(|account| account.restrictions.is_some())
+        {
             restricted.push(source.to_string());
         }
     }
@@ -80,5 +100,7 @@ async fn kyc_suspended(
         return Ok(BTreeSet::new());
     }
     let rows = tx.query(KYC_SUSPENDED, &[&restricted]).await?;
-    rows.iter().map(|row| parse_account_number(row.try_get("account")?)).collect()
+    rows.iter()
+        .map(|row| parse_account_number(row.try_get("account")?))
+        .collect()
 }

@@ -112,7 +112,9 @@ pub(crate) async fn accrue_slice(
     let done = SliceProgress::of(&accounts, size, |account| account.end.account);
     accrue_day(tx, slice.day, accounts, catalog).await?;
     // Time deposits in the same range, including those closed since.
-    let through = done.through().map_or(through, |account| account.to_string());
+    let through = done
+        .through()
+        .map_or(through, |account| account.to_string());
     time_deposits::accrue_day(tx, slice.day, (&after, &through), catalog).await?;
     Ok(done)
 }
@@ -126,8 +128,14 @@ pub(crate) async fn read(
 ) -> Result<Vec<DepositAccount>, Failure> {
     let limit = i64::try_from(max_rows).unwrap_or(i64::MAX);
     let rows = tx.query(ROWS, &[after, through, &day, &limit]).await?;
-    let mut accounts = rows.iter().map(DepositAccount::from_row).collect::<Result<Vec<_>, _>>()?;
-    let Some(last) = accounts.last().map(|account| account.end.account.to_string()) else {
+    let mut accounts = rows
+        .iter()
+        .map(DepositAccount::from_row)
+        .collect::<Result<Vec<_>, _>>()?;
+    let Some(last) = accounts
+        .last()
+        .map(|account| account.end.account.to_string())
+    else {
         return Ok(accounts);
     };
     let mut overdrafts = overdrafts::read(tx, after, &last).await?;
@@ -148,8 +156,8 @@ pub(crate) async fn accrue_day(
 ) -> Result<(), Failure> {
     let rows = rows(tx, day, accounts, catalog).await?;
     let announced = (&catalog.rates, catalog.tables.risk(day)?);
-    let computed =
-        accrue(day, &rows, announced, accounting_rules()?).map_err(|error| internal_error(&error))?;
+    let computed = accrue(day, &rows, announced, accounting_rules()?)
+        .map_err(|error| internal_error(&error))?;
     save(tx, day, &rows, &computed).await
 }
 
@@ -160,25 +168,39 @@ pub(crate) async fn rows<'c>(
     accounts: Vec<DepositAccount>,
     catalog: &'c Catalog,
 ) -> Result<Vec<DepositRow<'c>>, Failure> {
-    let mut terms = TermsCache { catalog, day, cache: HashMap::new() };
+    let mut terms = TermsCache {
+        catalog,
+        day,
+        cache: HashMap::new(),
+    };
     let mut rows = Vec::with_capacity(accounts.len());
     let (mut corrected, mut paid_elsewhere) = (Vec::new(), Vec::new());
     for mut account in accounts {
-        let Some(on_day) = terms.of(&account)? else { continue };
+        let Some(on_day) = terms.of(&account)? else {
+            continue;
+        };
         if account.backdated {
             corrected.push((rows.len(), account.agreement()));
         }
         paid_elsewhere.extend(account.paid_to.take().map(|payee| (rows.len(), payee)));
         rows.push(account.row(on_day));
     }
-    for ((index, agreement), movements) in corrected.iter().zip(movements(tx, day, &rows, &corrected).await?)
+    for ((index, agreement), movements) in corrected
+        .iter()
+        .zip(movements(tx, day, &rows, &corrected).await?)
     {
         let line = catalog.line(&agreement.0)?;
-        let terms = line.interest(&agreement.1, day).map_err(|error| internal_error(&error))?;
-        let terms = terms.ok_or_else(|| Failure::internal("a deposit without interest has no history"))?;
+        let terms = line
+            .interest(&agreement.1, day)
+            .map_err(|error| internal_error(&error))?;
+        let terms =
+            terms.ok_or_else(|| Failure::internal("a deposit without interest has no history"))?;
         rows[*index].history = Some(History { movements, terms });
     }
-    let payees = paid_elsewhere.iter().map(|(_, payee)| payee.as_str()).collect::<Vec<_>>();
+    let payees = paid_elsewhere
+        .iter()
+        .map(|(_, payee)| payee.as_str())
+        .collect::<Vec<_>>();
     let payees = account_refs(tx, &payees).await?;
     for (index, payee) in paid_elsewhere {
         rows[index].paid_to = payees.get(&payee).cloned();
@@ -193,7 +215,9 @@ pub(crate) async fn save(
     rows: &[DepositRow<'_>],
     computed: &DepositSlice,
 ) -> Result<(), Failure> {
-    let ends = rows.iter().flat_map(|row| std::iter::once(&row.account_ref).chain(&row.paid_to));
+    let ends = rows
+        .iter()
+        .flat_map(|row| std::iter::once(&row.account_ref).chain(&row.paid_to));
     let ends: BTreeMap<AccountNumber, &AccountRef> = ends.map(|end| (end.account, end)).collect();
     // Lock order: accounts before their states, as in account closure.
     post_end_of_day(tx, &computed.postings, &ends).await?;
@@ -229,7 +253,8 @@ impl DepositAccount {
                 product: product_class(&product),
             },
             currency,
-            version: u32::try_from(version).map_err(|_| Failure::internal("negative product version"))?,
+            version: u32::try_from(version)
+                .map_err(|_| Failure::internal("negative product version"))?,
             product,
             cohort: row.try_get("cohort")?,
             opened: row.try_get("opened_on")?,
@@ -255,7 +280,11 @@ impl DepositAccount {
         DepositRow {
             account_ref: self.end,
             currency: self.currency,
-            opening: Opening { on: self.opened, months: None, carried_minor: self.carried_minor },
+            opening: Opening {
+                on: self.opened,
+                months: None,
+                carried_minor: self.carried_minor,
+            },
             terms,
             balance_minor: self.balance_minor,
             paid_to: None,
@@ -276,16 +305,30 @@ impl<'c> TermsCache<'c> {
     /// Returns `None` for accounts without daily interest.
     fn of(&mut self, account: &DepositAccount) -> Result<Option<&'c InterestTerms>, Failure> {
         let member = account.end.entity.member.to_string();
-        let key = (account.product.clone(), account.version, member, account.cohort.clone());
+        let key = (
+            account.product.clone(),
+            account.version,
+            member,
+            account.cohort.clone(),
+        );
         if let Some(existing) = self.cache.get(&key) {
             return Ok(*existing);
         }
         let (product, agreement) = account.agreement();
-        let terms = self.catalog.line(&product)?.terms(&agreement, self.day).map_err(|error| {
-            Failure::internal(format!("the terms of account {}: {error}", account.end.account))
-        })?;
+        let terms = self
+            .catalog
+            .line(&product)?
+            .terms(&agreement, self.day)
+            .map_err(|error| {
+                Failure::internal(format!(
+                    "the terms of account {}: {error}",
+                    account.end.account
+                ))
+            })?;
         let found = match terms.kind {
-            dujiang_bank_domain::rules::product::ProductKind::Current { interest } => Some(interest),
+            dujiang_bank_domain::rules::product::ProductKind::Current { interest } => {
+                Some(interest)
+            }
             _ => None,
         };
         self.cache.insert(key, found);
@@ -303,23 +346,37 @@ async fn movements(
     if corrected.is_empty() {
         return Ok(Vec::new());
     }
-    let accounts: Vec<String> =
-        corrected.iter().map(|(index, _)| rows[*index].account_ref.account.to_string()).collect();
+    let accounts: Vec<String> = corrected
+        .iter()
+        .map(|(index, _)| rows[*index].account_ref.account.to_string())
+        .collect();
     let mut all: HashMap<String, Vec<Movement>> = HashMap::new();
     for row in tx.query(MOVEMENTS, &[&accounts, &day]).await? {
-        let movement =
-            Movement { value_date: row.try_get("value_day")?, minor: row.try_get("amount_minor")? };
+        let movement = Movement {
+            value_date: row.try_get("value_day")?,
+            minor: row.try_get("amount_minor")?,
+        };
         // Later value dates are not part of the day's balance.
         if movement.value_date <= day {
-            all.entry(row.try_get("account")?).or_default().push(movement);
+            all.entry(row.try_get("account")?)
+                .or_default()
+                .push(movement);
         }
     }
-    Ok(accounts.iter().map(|account| all.remove(account).unwrap_or_default()).collect())
+    Ok(accounts
+        .iter()
+        .map(|account| all.remove(account).unwrap_or_default())
+        .collect())
 }
 
 /// Decodes the accrual state. Overdraft state is read separately.
-fn state(row: &Row, currency: dujiang_bank_domain::Currency) -> Result<Option<DepositState>, Failure> {
-    let Some(until) = row.try_get::<_, Option<Date>>("until")? else { return Ok(None) };
+fn state(
+    row: &Row,
+    currency: dujiang_bank_domain::Currency,
+) -> Result<Option<DepositState>, Failure> {
+    let Some(until) = row.try_get::<_, Option<Date>>("until")? else {
+        return Ok(None);
+    };
     let balance_days: Option<Vec<String>> = row.try_get("balance_days")?;
     let malformed = |_| Failure::internal("malformed balance_days in deposit_state");
     let minor_days = balance_days
@@ -367,12 +424,22 @@ struct Columns {
 impl Columns {
     fn add(&mut self, account: AccountNumber, state: &DepositState) -> Result<(), Failure> {
         let parts = state.accrual.parts();
-        let ((minor, atoms), (owed, owed_atoms)) =
-            (interest_parts(parts.exact)?, interest_parts(parts.overdraft)?);
+        let ((minor, atoms), (owed, owed_atoms)) = (
+            interest_parts(parts.exact)?,
+            interest_parts(parts.overdraft)?,
+        );
         self.exact_minor.push(minor);
         self.exact_atoms.push(atoms);
-        let overdraft = [owed, owed_atoms, state.settled.overdraft_minor, state.booked_overdraft_minor];
-        self.overdraft.iter_mut().zip(overdraft).for_each(|(column, value)| column.push(value));
+        let overdraft = [
+            owed,
+            owed_atoms,
+            state.settled.overdraft_minor,
+            state.booked_overdraft_minor,
+        ];
+        self.overdraft
+            .iter_mut()
+            .zip(overdraft)
+            .for_each(|(column, value)| column.push(value));
         self.until = Some(parts.until);
         self.account.push(account.to_string());
         self.period.push(parts.from);
@@ -390,7 +457,9 @@ impl Columns {
         sql: &'static str,
         processed_day: Option<&Date>,
     ) -> Result<(), Failure> {
-        let Some(until) = self.until else { return Ok(()) };
+        let Some(until) = self.until else {
+            return Ok(());
+        };
         let mut params: Vec<&(dyn ToSql + Sync)> = vec![
             &until,
             &self.account,
@@ -402,10 +471,18 @@ impl Columns {
             &self.tax,
             &self.booked,
         ];
-        params.extend(self.overdraft.iter().map(|column| column as &(dyn ToSql + Sync)));
+        params.extend(
+            self.overdraft
+                .iter()
+                .map(|column| column as &(dyn ToSql + Sync)),
+        );
         params.extend(processed_day.map(|day| day as &(dyn ToSql + Sync)));
         let written = tx.query(sql, &params).await?;
-        if written.len() == self.account.len() { Ok(()) } else { Err(concurrent_update()) }
+        if written.len() == self.account.len() {
+            Ok(())
+        } else {
+            Err(concurrent_update())
+        }
     }
 }
 
@@ -425,11 +502,16 @@ async fn write_states(
     // States are in row order and omit accounts that were already processed.
     let mut of_states = states.iter().peekable();
     for row in rows {
-        let Some((account, state)) = of_states.next_if(|(account, _)| *account == row.account_ref.account)
+        let Some((account, state)) =
+            of_states.next_if(|(account, _)| *account == row.account_ref.account)
         else {
             continue;
         };
-        let columns = if row.state.is_none() { &mut new } else { &mut existing };
+        let columns = if row.state.is_none() {
+            &mut new
+        } else {
+            &mut existing
+        };
         columns.add(*account, state)?;
     }
     existing.write(tx, UPDATE, Some(&day)).await?;
@@ -443,6 +525,9 @@ mod tests {
     #[test]
     fn formats_array_literal() {
         assert_eq!(array(&[]), None);
-        assert_eq!(array(&[0, i128::MAX]).unwrap(), format!("{{0,{}}}", i128::MAX));
+        assert_eq!(
+            array(&[0, i128::MAX]).unwrap(),
+            format!("{{0,{}}}", i128::MAX)
+        );
     }
 }

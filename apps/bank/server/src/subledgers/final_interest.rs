@@ -33,7 +33,10 @@ const LOANS: &str = "SELECT account FROM loan_agreements WHERE repaid_from = $1"
 ///
 /// Rejects time deposits, and accounts that repay an outstanding loan, receive another account's interest or
 /// have a forward-valued entry.
-pub(crate) async fn settle_interest(tx: &Transaction, account: AccountNumber) -> Result<Totals, Failure> {
+pub(crate) async fn settle_interest(
+    tx: &Transaction,
+    account: AccountNumber,
+) -> Result<Totals, Failure> {
     let (mut accounts, _) = LockedAccounts::lock(tx, &[account], 0).await?;
     accounts.get(account).map_err(Failure::Rejected)?;
     let day = business_day::read(tx).await?;
@@ -46,18 +49,36 @@ pub(crate) async fn settle_interest(tx: &Transaction, account: AccountNumber) ->
             has_outstanding_loan(tx, &name, open).await?,
             "a loan is repaid from this account; repay the loan first",
         ),
-        (is_paid, "this account receives another account's interest; close that account first"),
-        (is_ahead, "an entry has a future value date; close the account on or after that date"),
+        (
+            is_paid,
+            "this account receives another account's interest; close that account first",
+        ),
+        (
+            is_ahead,
+            "an entry has a future value date; close the account on or after that date",
+        ),
     ] {
         if applies {
-            return Err(Failure::rejected(Code::Rejected, format!("{account}: {why}")));
+            return Err(Failure::rejected(
+                Code::Rejected,
+                format!("{account}: {why}"),
+            ));
         }
     }
     let catalog = Catalog::read(tx).await?;
-    let kind =
-        &catalog.line(row.try_get("product")?)?.version(1).map_err(|error| internal_error(&error))?.kind;
-    if matches!(kind, ProductKind::FixedTerm { .. } | ProductKind::NoticeDeposit { .. }) {
-        return Err(Failure::rejected(Code::Rejected, format!("{account}: withdraw the deposit instead")));
+    let kind = &catalog
+        .line(row.try_get("product")?)?
+        .version(1)
+        .map_err(|error| internal_error(&error))?
+        .kind;
+    if matches!(
+        kind,
+        ProductKind::FixedTerm { .. } | ProductKind::NoticeDeposit { .. }
+    ) {
+        return Err(Failure::rejected(
+            Code::Rejected,
+            format!("{account}: withdraw the deposit instead"),
+        ));
     }
     let only = bounds_of(account);
     if let Some(closing) = day.closing() {
@@ -66,21 +87,38 @@ pub(crate) async fn settle_interest(tx: &Transaction, account: AccountNumber) ->
     }
     let accounts = deposits::read(tx, &only, open, 1).await?;
     let rows = deposits::rows(tx, open, accounts, &catalog).await?;
-    let Some(deposit) = rows.first() else { return Ok(Totals::default()) };
-    let before = deposit.state.as_ref().map_or(Totals::default(), |state| state.settled);
-    let closed =
-        close(open, deposit, &catalog.rates, accounting_rules()?).map_err(|error| internal_error(&error))?;
+    let Some(deposit) = rows.first() else {
+        return Ok(Totals::default());
+    };
+    let before = deposit
+        .state
+        .as_ref()
+        .map_or(Totals::default(), |state| state.settled);
+    let closed = close(open, deposit, &catalog.rates, accounting_rules()?)
+        .map_err(|error| internal_error(&error))?;
     deposits::save(tx, open, &rows, &closed).await?;
-    let now = closed.states.first().map_or(before, |(_, state)| state.settled);
+    let now = closed
+        .states
+        .first()
+        .map_or(before, |(_, state)| state.settled);
     now.less(before).map_err(|error| internal_error(&error))
 }
 
 /// True if a loan repaid from the account is outstanding. Written-off loans are excluded.
-async fn has_outstanding_loan(tx: &Transaction, account: &str, open: Date) -> Result<bool, Failure> {
+async fn has_outstanding_loan(
+    tx: &Transaction,
+    account: &str,
+    open: Date,
+) -> Result<bool, Failure> {
     for row in tx.query(LOANS, &[&account]).await? {
         let loan = parse_account_number(row.try_get("account")?)?;
         for found in loans::read(tx, &bounds_of(loan), open, 1).await? {
-            if found.row.state.has_debt().map_err(|error| internal_error(&error))? {
+            if found
+                .row
+                .state
+                .has_debt()
+                .map_err(|error| internal_error(&error))?
+            {
                 return Ok(true);
             }
         }

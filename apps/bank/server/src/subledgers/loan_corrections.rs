@@ -54,8 +54,12 @@ fn not_reversible(detail: &str) -> Failure {
     Failure::rejected(BankCode::NotReversible, detail)
 }
 
-async fn repayments(tx: &Transaction, loan: &LockedLoan) -> Result<Vec<(Uuid, Repayment)>, Failure> {
-    let names = [loan.row.account_ref.account, loan.repaid_from()?].map(|number| number.to_string());
+async fn repayments(
+    tx: &Transaction,
+    loan: &LockedLoan,
+) -> Result<Vec<(Uuid, Repayment)>, Failure> {
+    let names =
+        [loan.row.account_ref.account, loan.repaid_from()?].map(|number| number.to_string());
     let decode = |row: tokio_postgres::Row| {
         let repayment = Repayment {
             value_on: row.try_get("value_day")?,
@@ -65,7 +69,11 @@ async fn repayments(tx: &Transaction, loan: &LockedLoan) -> Result<Vec<(Uuid, Re
         };
         Ok((row.try_get("posting")?, repayment))
     };
-    tx.query(REPAYMENTS, &[&names[0], &names[1]]).await?.into_iter().map(decode).collect()
+    tx.query(REPAYMENTS, &[&names[0], &names[1]])
+        .await?
+        .into_iter()
+        .map(decode)
+        .collect()
 }
 
 /// Posts the mirror image of one of the loan's postings, with its value date.
@@ -77,24 +85,59 @@ async fn post_reversal(
 ) -> Result<Uuid, Failure> {
     let (own, source) = (loan.row.account_ref.account, loan.repaid_from()?);
     let rows = tx.query(REVERSE, &[&original]).await?;
-    let first = rows.first().ok_or_else(|| not_reversible("the posting is reversed"))?;
+    let first = rows
+        .first()
+        .ok_or_else(|| not_reversible("the posting is reversed"))?;
     let (mut accounts, mut writer) = LockedAccounts::lock(tx, &[own, source], rows.len()).await?;
     let (currency, mut legs) = (currency_of(first)?, Vec::with_capacity(rows.len()));
     for row in &rows {
-        let (name, minor): (&str, i64) = (row.try_get("account")?, -row.try_get::<_, i64>("amount_minor")?);
-        let leg = match name.parse().ok().and_then(|number| accounts.get(number).ok()) {
+        let (name, minor): (&str, i64) = (
+            row.try_get("account")?,
+            -row.try_get::<_, i64>("amount_minor")?,
+        );
+        let leg = match name
+            .parse()
+            .ok()
+            .and_then(|number| accounts.get(number).ok())
+        {
             None => Leg::internal(name, Money::new(minor, currency)),
             Some(account) if account.number == own => account.force_credit(minor)?,
             Some(account) if minor > 0 => account.reverse_in(minor)?,
             Some(account) => account.reverse_out(-minor).map_err(Failure::Rejected)?,
         };
-        legs.push(Leg { gl: row.try_get("gl")?, ..leg });
+        legs.push(Leg {
+            gl: row.try_get("gl")?,
+            ..leg
+        });
     }
-    let (posting, amount) = (Uuid::now_v7(), Money::new(first.try_get("total")?, currency));
-    let draft = NewPosting::new(posting, PostingKind::Reversal, &own.to_string(), amount, text);
-    let (key, reverses, value_day) =
-        (key.map(str::to_owned), Some(original), Some(first.try_get("value_day")?));
-    writer.post(tx, vec![NewPosting { key, reverses, value_day, legs, ..draft }]).await?;
+    let (posting, amount) = (
+        Uuid::now_v7(),
+        Money::new(first.try_get("total")?, currency),
+    );
+    let draft = NewPosting::new(
+        posting,
+        PostingKind::Reversal,
+        &own.to_string(),
+        amount,
+        text,
+    );
+    let (key, reverses, value_day) = (
+        key.map(str::to_owned),
+        Some(original),
+        Some(first.try_get("value_day")?),
+    );
+    writer
+        .post(
+            tx,
+            vec![NewPosting {
+                key,
+                reverses,
+                value_day,
+                legs,
+                ..draft
+            }],
+        )
+        .await?;
     Ok(posting)
 }
 
@@ -114,21 +157,38 @@ pub(crate) async fn reverse(
             "a posting of a credit line cannot be reversed; draw or repay the amount",
         ));
     }
-    let (reversed, kept): (Vec<_>, Vec<_>) =
-        repayments(tx, &loan).await?.into_iter().partition(|(posting, _)| *posting == original);
+    let (reversed, kept): (Vec<_>, Vec<_>) = repayments(tx, &loan)
+        .await?
+        .into_iter()
+        .partition(|(posting, _)| *posting == original);
     if kind == PostingKind::LoanDrawn {
         if !kept.is_empty() {
-            return Err(not_reversible("the loan has repayments; reverse them first"));
+            return Err(not_reversible(
+                "the loan has repayments; reverse them first",
+            ));
         }
-        let accruals =
-            row.final_accruals(loan.day, 0, accounting_rules()?).map_err(|error| internal_error(&error))?;
-        post_instruction(tx, &accruals, &[&row.account_ref], &format!("cancellation of loan {name}")).await?;
+        let accruals = row
+            .final_accruals(loan.day, 0, accounting_rules()?)
+            .map_err(|error| internal_error(&error))?;
+        post_instruction(
+            tx,
+            &accruals,
+            &[&row.account_ref],
+            &format!("cancellation of loan {name}"),
+        )
+        .await?;
         let reversal = post_reversal(tx, &loan, original, (text, Some(key))).await?;
         return tx.query(CLOSE, &[&name]).await.map(|_| reversal);
     }
     for (_, repayment) in &reversed {
-        if !tx.query(IS_PREPAID_ON, &[&name, &repayment.value_on]).await?.is_empty() {
-            return Err(not_reversible("an early repayment on that day has changed the schedule"));
+        if !tx
+            .query(IS_PREPAID_ON, &[&name, &repayment.value_on])
+            .await?
+            .is_empty()
+        {
+            return Err(not_reversible(
+                "an early repayment on that day has changed the schedule",
+            ));
         }
     }
     let kept: Vec<Repayment> = kept.into_iter().map(|(_, repayment)| repayment).collect();
@@ -142,21 +202,42 @@ pub(crate) async fn reverse(
 
 /// After a credit with the value date `since`, repeats the collections of the account's loans from that day, if that lowers their
 /// penalty interest. Later repayments are reversed and collected again, which refunds the penalty that they paid.
-pub(crate) async fn recollect(tx: &Transaction, source: AccountNumber, since: Date) -> Result<(), Failure> {
+pub(crate) async fn recollect(
+    tx: &Transaction,
+    source: AccountNumber,
+    since: Date,
+) -> Result<(), Failure> {
     for found in tx.query(PENALIZED, &[&source.to_string()]).await? {
-        let (catalog, loan) =
-            (Catalog::read(tx).await?, LockedLoan::lock(tx, parse_account_number(found.try_get(0)?)?).await?);
+        let (catalog, loan) = (
+            Catalog::read(tx).await?,
+            LockedLoan::lock(tx, parse_account_number(found.try_get(0)?)?).await?,
+        );
         let (row, account) = (&loan.row, loan.source());
-        let Ok(blocked) = account.blocked_minor(AccountAction::Debit) else { return Ok(()) };
-        let reserved = account.held_minor.saturating_add(blocked.unwrap_or_default());
-        let (kept, later): (Vec<_>, Vec<_>) =
-            repayments(tx, &loan).await?.into_iter().partition(|(_, it)| it.value_on < since);
-        let mut balances = ValueDatedBalances::read(tx, source, account.balance_minor, since).await?;
+        let Ok(blocked) = account.blocked_minor(AccountAction::Debit) else {
+            return Ok(());
+        };
+        let reserved = account
+            .held_minor
+            .saturating_add(blocked.unwrap_or_default());
+        let (kept, later): (Vec<_>, Vec<_>) = repayments(tx, &loan)
+            .await?
+            .into_iter()
+            .partition(|(_, it)| it.value_on < since);
+        let mut balances =
+            ValueDatedBalances::read(tx, source, account.balance_minor, since).await?;
         for (_, it) in &later {
-            balances.add(it.value_on, it.penalty_minor + it.interest_minor + it.principal_minor);
+            balances.add(
+                it.value_on,
+                it.penalty_minor + it.interest_minor + it.principal_minor,
+            );
         }
-        let available =
-            |day| if day < since { 0 } else { balances.lowest_from(day).saturating_sub(reserved) };
+        let available = |day| {
+            if day < since {
+                0
+            } else {
+                balances.lowest_from(day).saturating_sub(reserved)
+            }
+        };
         let kept: Vec<Repayment> = kept.into_iter().map(|(_, repayment)| repayment).collect();
         let replayed = row
             .state
@@ -165,23 +246,35 @@ pub(crate) async fn recollect(tx: &Transaction, source: AccountNumber, since: Da
         if !replayed.improves_on(&row.state) {
             continue;
         }
-        let text = format!("loan {}, collected again after a back-valued credit", row.account_ref.account);
+        let text = format!(
+            "loan {}, collected again after a back-valued credit",
+            row.account_ref.account
+        );
         for (posting, _) in later {
             post_reversal(tx, &loan, posting, (&text, None)).await?;
         }
-        let from =
-            row.repaid_from.as_ref().ok_or_else(|| Failure::internal("a loan has no repayment account"))?;
+        let from = row
+            .repaid_from
+            .as_ref()
+            .ok_or_else(|| Failure::internal("a loan has no repayment account"))?;
         let mut postings = Vec::with_capacity(replayed.collections.len());
         for (value_on, paid) in &replayed.collections {
-            let lines =
-                row.repayment(from, paid, accounting_rules()?).map_err(|error| internal_error(&error))?;
+            let lines = row
+                .repayment(from, paid, accounting_rules()?)
+                .map_err(|error| internal_error(&error))?;
             let key = PostingKey {
                 day: loan.day,
                 kind: DomainKind::Repayment,
                 account: row.account_ref.account,
                 part: 0,
             };
-            postings.push(Posting { key, booked_on: loan.day, value_on: *value_on, text: None, lines });
+            postings.push(Posting {
+                key,
+                booked_on: loan.day,
+                value_on: *value_on,
+                text: None,
+                lines,
+            });
         }
         post_instruction(tx, &postings, &[&row.account_ref, from], &text).await?;
         loan.save(tx, replayed.state).await?;

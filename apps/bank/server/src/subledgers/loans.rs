@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use dujiang_bank_domain::AccountNumber;
 use dujiang_bank_domain::end_of_day::SliceId;
 use dujiang_bank_domain::end_of_day::loans::{
-    InstalmentState, LoanAgreement, LoanParameters, LoanRow, LoanState, PostedTotals, RevolvingBalance,
-    close_day,
+    InstalmentState, LoanAgreement, LoanParameters, LoanRow, LoanState, PostedTotals,
+    RevolvingBalance, close_day,
 };
 use dujiang_bank_domain::rules::accrual::{Accrual, AccrualParts};
 use dujiang_bank_domain::rules::interest::{ATOMS_PER_MINOR, Interest};
@@ -77,29 +77,47 @@ pub(crate) async fn close_slice(
     catalog: &Catalog,
 ) -> Result<SliceProgress, Failure> {
     let max_rows = size.min(LOANS);
-    let rows = read(tx, &bounds(slice), slice.day, max_rows).await?.into_iter().map(|read| read.row);
+    let rows = read(tx, &bounds(slice), slice.day, max_rows)
+        .await?
+        .into_iter()
+        .map(|read| read.row);
     let rows: Vec<LoanRow> = rows.collect();
     let done = SliceProgress::of(&rows, max_rows, |row| row.account_ref.account);
     if rows.is_empty() {
         return Ok(done);
     }
     let mut available = lock_funds(tx, slice.day, &rows).await?;
-    let next = slice.day.tomorrow().map_err(|error| internal_error(&error))?;
+    let next = slice
+        .day
+        .tomorrow()
+        .map_err(|error| internal_error(&error))?;
     let announced = LoanParameters {
         risk: catalog.tables.risk(slice.day)?,
         holidays: catalog.tables.holidays(next)?,
         rates: &catalog.rates,
     };
-    let computed = close_day(slice.day, &rows, &mut available, announced, accounting_rules()?)
-        .map_err(|error| internal_error(&error))?;
-    let before: BTreeMap<AccountNumber, &LoanState> =
-        rows.iter().map(|row| (row.account_ref.account, &row.state)).collect();
+    let computed = close_day(
+        slice.day,
+        &rows,
+        &mut available,
+        announced,
+        accounting_rules()?,
+    )
+    .map_err(|error| internal_error(&error))?;
+    let before: BTreeMap<AccountNumber, &LoanState> = rows
+        .iter()
+        .map(|row| (row.account_ref.account, &row.state))
+        .collect();
     write_states(tx, slice.day, &computed.states).await?;
     write_schedules(tx, &before, &computed.states).await?;
     let mut ends = BTreeMap::new();
     for row in &rows {
         ends.insert(row.account_ref.account, &row.account_ref);
-        ends.extend(row.repaid_from.iter().map(|source| (source.account, source)));
+        ends.extend(
+            row.repaid_from
+                .iter()
+                .map(|source| (source.account, source)),
+        );
     }
     post_end_of_day(tx, &computed.postings, &ends).await?;
     Ok(done)
@@ -130,9 +148,16 @@ pub(crate) async fn read(
             member: found.try_get("member")?,
             cohort: found.try_get("cohort")?,
             opened: found.try_get("drawn_on")?,
-            version: found.try_get::<_, i32>("product_version")?.try_into().map_err(malformed)?,
+            version: found
+                .try_get::<_, i32>("product_version")?
+                .try_into()
+                .map_err(malformed)?,
         };
-        Ok(StoredLoan { row, product: found.try_get("product")?, agreement })
+        Ok(StoredLoan {
+            row,
+            product: found.try_get("product")?,
+            agreement,
+        })
     };
     rows.into_iter().zip(&found).map(complete).collect()
 }
@@ -140,7 +165,9 @@ pub(crate) async fn read(
 /// Decodes exact interest from its two columns.
 pub(super) fn interest(row: &Row, minor: &str, atoms: &str) -> Result<Interest, Failure> {
     let (minor, atoms): (i64, i64) = (row.try_get(minor)?, row.try_get(atoms)?);
-    Ok(Interest::from_atoms(i128::from(minor) * ATOMS_PER_MINOR + i128::from(atoms)))
+    Ok(Interest::from_atoms(
+        i128::from(minor) * ATOMS_PER_MINOR + i128::from(atoms),
+    ))
 }
 
 /// Splits interest into whole minor units and remaining atoms.
@@ -148,15 +175,18 @@ pub(super) fn interest_parts(interest: Interest) -> Result<(i64, i64), Failure> 
     let out_of_range = |_| Failure::internal("an amount of interest is out of range");
     let atoms = interest.atoms();
     let minor = i64::try_from(atoms.div_euclid(ATOMS_PER_MINOR)).map_err(out_of_range)?;
-    Ok((minor, i64::try_from(atoms.rem_euclid(ATOMS_PER_MINOR)).map_err(out_of_range)?))
+    Ok((
+        minor,
+        i64::try_from(atoms.rem_euclid(ATOMS_PER_MINOR)).map_err(out_of_range)?,
+    ))
 }
 
 /// Decodes a loan without its schedule and repayment account.
 fn loan(row: &Row) -> Result<LoanRow, Failure> {
     let end = account_ref(row)?;
     let malformed = |kind| move |_| Failure::internal(format!("a loan's {kind} is malformed"));
-    let agreement: LoanAgreement =
-        serde_json::from_value(row.try_get::<_, Value>("agreement")?).map_err(malformed("agreement"))?;
+    let agreement: LoanAgreement = serde_json::from_value(row.try_get::<_, Value>("agreement")?)
+        .map_err(malformed("agreement"))?;
     let class: RiskClass =
         serde_json::from_value(Value::String(row.try_get("class")?)).map_err(malformed("class"))?;
     let (currency, until) = (currency_of(row)?, row.try_get("until")?);
@@ -169,9 +199,15 @@ fn loan(row: &Row) -> Result<LoanRow, Failure> {
             overdraft: Interest::ZERO,
             minor_days: Vec::new(),
         };
-        Ok(RevolvingBalance { minor, accrual: Accrual::from_parts(parts, currency) })
+        Ok(RevolvingBalance {
+            minor,
+            accrual: Accrual::from_parts(parts, currency),
+        })
     };
-    let credit = row.try_get::<_, Option<i64>>("drawn_minor")?.map(drawn).transpose()?;
+    let credit = row
+        .try_get::<_, Option<i64>>("drawn_minor")?
+        .map(drawn)
+        .transpose()?;
     Ok(LoanRow {
         account_ref: end,
         currency,
@@ -197,7 +233,10 @@ async fn read_schedules(tx: &Transaction, rows: &mut [LoanRow]) -> Result<(), Fa
     if rows.is_empty() {
         return Ok(());
     }
-    let accounts: Vec<String> = rows.iter().map(|row| row.account_ref.account.to_string()).collect();
+    let accounts: Vec<String> = rows
+        .iter()
+        .map(|row| row.account_ref.account.to_string())
+        .collect();
     let mut dues: BTreeMap<AccountNumber, Vec<InstalmentState>> = BTreeMap::new();
     for row in tx.query(SCHEDULES, &[&accounts]).await? {
         let instalment: i16 = row.try_get("instalment")?;
@@ -217,7 +256,9 @@ async fn read_schedules(tx: &Transaction, rows: &mut [LoanRow]) -> Result<(), Fa
             interest_paid_minor: row.try_get("interest_paid_minor")?,
             in_grace: interest(&row, "grace_minor", "grace_atoms")?,
         };
-        dues.entry(parse_account_number(row.try_get("account")?)?).or_default().push(due);
+        dues.entry(parse_account_number(row.try_get("account")?)?)
+            .or_default()
+            .push(due);
     }
     for row in rows {
         row.state.dues = dues.remove(&row.account_ref.account).unwrap_or_default();
@@ -243,10 +284,15 @@ async fn lock_funds(
     day: Date,
     rows: &[LoanRow],
 ) -> Result<BTreeMap<AccountNumber, i64>, Failure> {
-    let is_due = |row: &&LoanRow| row.state.amounts_due(day).is_ok_and(|owed| !owed.is_empty());
+    let is_due = |row: &&LoanRow| {
+        row.state
+            .amounts_due(day)
+            .is_ok_and(|owed| !owed.is_empty())
+    };
     let due = || rows.iter().filter(is_due);
-    let sources: Vec<AccountNumber> =
-        due().filter_map(|row| row.repaid_from.as_ref().map(|end| end.account)).collect();
+    let sources: Vec<AccountNumber> = due()
+        .filter_map(|row| row.repaid_from.as_ref().map(|end| end.account))
+        .collect();
     let loans: Vec<AccountNumber> = due().map(|row| row.account_ref.account).collect();
     available_funds::lock(tx, day, &sources, &loans).await
 }
@@ -257,13 +303,28 @@ pub(crate) async fn write_states(
     processed_day: Date,
     states: &[(AccountNumber, LoanState)],
 ) -> Result<(), Failure> {
-    let Some(until) = states.first().map(|(_, state)| state.until) else { return Ok(()) };
-    let account: Vec<String> = states.iter().map(|(account, _)| account.to_string()).collect();
-    let penalties =
-        states.iter().map(|(_, state)| interest_parts(state.penalty)).collect::<Result<Vec<_>, _>>()?;
+    let Some(until) = states.first().map(|(_, state)| state.until) else {
+        return Ok(());
+    };
+    let account: Vec<String> = states
+        .iter()
+        .map(|(account, _)| account.to_string())
+        .collect();
+    let penalties = states
+        .iter()
+        .map(|(_, state)| interest_parts(state.penalty))
+        .collect::<Result<Vec<_>, _>>()?;
     let (penalty, atoms): (Vec<i64>, Vec<i64>) = penalties.into_iter().unzip();
-    let column = |of: fn(&LoanState) -> i64| states.iter().map(|(_, state)| of(state)).collect::<Vec<i64>>();
-    let class = states.iter().map(|(_, state)| enum_to_text(&state.class)).collect::<Result<Vec<_>, _>>()?;
+    let column = |of: fn(&LoanState) -> i64| {
+        states
+            .iter()
+            .map(|(_, state)| of(state))
+            .collect::<Vec<i64>>()
+    };
+    let class = states
+        .iter()
+        .map(|(_, state)| enum_to_text(&state.class))
+        .collect::<Result<Vec<_>, _>>()?;
     let written = tx
         .query(
             UPDATE,
@@ -292,19 +353,31 @@ pub(crate) async fn write_credit(
     tx: &Transaction,
     states: &[(AccountNumber, LoanState)],
 ) -> Result<(), Failure> {
-    let of_credit = states.iter().filter_map(|(account, state)| Some((account, state.credit.as_ref()?)));
+    let of_credit = states
+        .iter()
+        .filter_map(|(account, state)| Some((account, state.credit.as_ref()?)));
     let credits: Vec<(&AccountNumber, &RevolvingBalance)> = of_credit.collect();
     if credits.is_empty() {
         return Ok(());
     }
-    let account: Vec<String> = credits.iter().map(|(account, _)| account.to_string()).collect();
+    let account: Vec<String> = credits
+        .iter()
+        .map(|(account, _)| account.to_string())
+        .collect();
     let drawn: Vec<i64> = credits.iter().map(|(_, drawn)| drawn.minor).collect();
-    let accruals: Vec<AccrualParts> = credits.iter().map(|(_, drawn)| drawn.accrual.parts()).collect();
+    let accruals: Vec<AccrualParts> = credits
+        .iter()
+        .map(|(_, drawn)| drawn.accrual.parts())
+        .collect();
     let period: Vec<Date> = accruals.iter().map(|accrual| accrual.from).collect();
-    let exact =
-        accruals.iter().map(|accrual| interest_parts(accrual.exact)).collect::<Result<Vec<_>, _>>()?;
+    let exact = accruals
+        .iter()
+        .map(|accrual| interest_parts(accrual.exact))
+        .collect::<Result<Vec<_>, _>>()?;
     let (minor, atoms): (Vec<i64>, Vec<i64>) = exact.into_iter().unzip();
-    tx.query(UPSERT_CREDIT, &[&account, &drawn, &period, &minor, &atoms]).await.map(drop)
+    tx.query(UPSERT_CREDIT, &[&account, &drawn, &period, &minor, &atoms])
+        .await
+        .map(drop)
 }
 
 /// Stores the differences between the old and new repayment schedules.
@@ -317,7 +390,10 @@ pub(crate) async fn write_schedules(
     for (account, state) in states {
         let old = before.get(account).map_or(&[][..], |state| &state.dues[..]);
         let pairs = old.iter().zip(&state.dues);
-        let same = pairs.clone().take_while(|(old, new)| old.instalment == new.instalment).count();
+        let same = pairs
+            .clone()
+            .take_while(|(old, new)| old.instalment == new.instalment)
+            .count();
         removed.extend(old.get(same).map(|due| (*account, due)));
         new.extend(state.dues.iter().skip(same).map(|due| (*account, due)));
         let others = pairs.take(same).filter(|(old, new)| old != new);
@@ -325,12 +401,32 @@ pub(crate) async fn write_schedules(
     }
     if !removed.is_empty() {
         let old = InstalmentColumns::of(&removed)?;
-        tx.query(DELETE_INSTALMENTS, &[&old.account, &old.instalment]).await?;
+        tx.query(DELETE_INSTALMENTS, &[&old.account, &old.instalment])
+            .await?;
     }
     if !changed.is_empty() {
-        let InstalmentColumns { account, instalment, payable, principal, interest, grace, atoms } =
-            InstalmentColumns::of(&changed)?;
-        tx.query(CHANGE, &[&account, &instalment, &payable, &principal, &interest, &grace, &atoms]).await?;
+        let InstalmentColumns {
+            account,
+            instalment,
+            payable,
+            principal,
+            interest,
+            grace,
+            atoms,
+        } = InstalmentColumns::of(&changed)?;
+        tx.query(
+            CHANGE,
+            &[
+                &account,
+                &instalment,
+                &payable,
+                &principal,
+                &interest,
+                &grace,
+                &atoms,
+            ],
+        )
+        .await?;
     }
     insert_instalments(tx, &new).await
 }
@@ -349,17 +445,32 @@ struct InstalmentColumns {
 impl InstalmentColumns {
     fn of(dues: &[(AccountNumber, &InstalmentState)]) -> Result<Self, Failure> {
         let number = |due: &InstalmentState| {
-            i16::try_from(due.instalment.number).map_err(|_| Failure::internal("too many instalments"))
+            i16::try_from(due.instalment.number)
+                .map_err(|_| Failure::internal("too many instalments"))
         };
-        let graces =
-            dues.iter().map(|(_, due)| interest_parts(due.in_grace)).collect::<Result<Vec<_>, _>>()?;
+        let graces = dues
+            .iter()
+            .map(|(_, due)| interest_parts(due.in_grace))
+            .collect::<Result<Vec<_>, _>>()?;
         let (grace, atoms) = graces.into_iter().unzip();
         Ok(Self {
-            account: dues.iter().map(|(account, _)| account.to_string()).collect(),
-            instalment: dues.iter().map(|(_, due)| number(due)).collect::<Result<_, _>>()?,
+            account: dues
+                .iter()
+                .map(|(account, _)| account.to_string())
+                .collect(),
+            instalment: dues
+                .iter()
+                .map(|(_, due)| number(due))
+                .collect::<Result<_, _>>()?,
             payable: dues.iter().map(|(_, due)| due.payable).collect(),
-            principal: dues.iter().map(|(_, due)| due.principal_paid_minor).collect(),
-            interest: dues.iter().map(|(_, due)| due.interest_paid_minor).collect(),
+            principal: dues
+                .iter()
+                .map(|(_, due)| due.principal_paid_minor)
+                .collect(),
+            interest: dues
+                .iter()
+                .map(|(_, due)| due.interest_paid_minor)
+                .collect(),
             grace,
             atoms,
         })
@@ -374,8 +485,15 @@ pub(crate) async fn insert_instalments(
     if dues.is_empty() {
         return Ok(());
     }
-    let InstalmentColumns { account, instalment, payable, principal, interest, grace, atoms } =
-        InstalmentColumns::of(dues)?;
+    let InstalmentColumns {
+        account,
+        instalment,
+        payable,
+        principal,
+        interest,
+        grace,
+        atoms,
+    } = InstalmentColumns::of(dues)?;
     let rows: Vec<&Instalment> = dues.iter().map(|(_, due)| &due.instalment).collect();
     let dates = |of: fn(&Instalment) -> Date| rows.iter().copied().map(of).collect::<Vec<Date>>();
     let minors = |of: fn(&Instalment) -> i64| rows.iter().copied().map(of).collect::<Vec<i64>>();
@@ -412,6 +530,9 @@ mod tests {
             let (minor, rest) = interest_parts(Interest::from_atoms(atoms)).unwrap();
             assert!(rest >= 0 && i128::from(minor) * ATOMS_PER_MINOR + i128::from(rest) == atoms);
         }
-        assert_eq!(enum_to_text(&RiskClass::SpecialMention).unwrap(), "special_mention");
+        assert_eq!(
+            enum_to_text(&RiskClass::SpecialMention).unwrap(),
+            "special_mention"
+        );
     }
 }

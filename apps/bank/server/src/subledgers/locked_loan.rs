@@ -40,17 +40,30 @@ impl LockedLoan {
     /// Locks the loan. Fails retryably while its end-of-day processing for the previous day is pending.
     pub(crate) async fn lock(tx: &Transaction, loan: AccountNumber) -> Result<Self, Failure> {
         let name = loan.to_string();
-        let source = tx.query_opt(SOURCE, &[&name]).await?.ok_or_else(|| account_not_found(loan))?;
+        let source = tx
+            .query_opt(SOURCE, &[&name])
+            .await?
+            .ok_or_else(|| account_not_found(loan))?;
         let source = parse_account_number(source.try_get("repaid_from")?)?;
         let (mut accounts, writer) = LockedAccounts::lock(tx, &[loan, source], 0).await?;
         let found = read(tx, &bounds_of(loan), writer.day(), 1).await?.pop();
-        let StoredLoan { row, product, agreement } = found.ok_or_else(|| account_not_found(loan))?;
+        let StoredLoan {
+            row,
+            product,
+            agreement,
+        } = found.ok_or_else(|| account_not_found(loan))?;
         if row.state.until != writer.day() {
             let detail = "end-of-day processing of the loan is pending; retry later";
             return Err(Failure::not_executed(Code::Overloaded, detail));
         }
         let source = accounts.get(source).map_err(Failure::Rejected)?.clone();
-        Ok(Self { row, day: writer.day(), product, agreement, source })
+        Ok(Self {
+            row,
+            day: writer.day(),
+            product,
+            agreement,
+            source,
+        })
     }
 
     /// Product code.
@@ -74,9 +87,13 @@ impl LockedLoan {
         &self,
         catalog: &Catalog,
     ) -> Result<Option<(PrepaymentTerms, Date)>, Failure> {
-        let terms = catalog.line(&self.product)?.terms(&self.agreement, self.day);
+        let terms = catalog
+            .line(&self.product)?
+            .terms(&self.agreement, self.day);
         match terms.map_err(|error| internal_error(&error))?.kind {
-            ProductKind::TermLoan(loan) => Ok(loan.early.map(|early| (early, self.agreement.opened))),
+            ProductKind::TermLoan(loan) => {
+                Ok(loan.early.map(|early| (early, self.agreement.opened)))
+            }
             // Revolving credit is repayable at any time, without prepayment terms.
             _ => Ok(None),
         }
@@ -101,18 +118,41 @@ impl LockedLoan {
         let rules = accounting_rules()?;
         let account = self.row.account_ref.account;
         let posting = |kind, lines| Posting {
-            key: PostingKey { day: self.day, kind, account, part: 0 },
+            key: PostingKey {
+                day: self.day,
+                kind,
+                account,
+                part: 0,
+            },
             booked_on: self.day,
             value_on: self.day,
             text: None,
             lines,
         };
         let fee = Money::new(fee_minor, self.row.currency);
-        let repaid = self.row.repayment(source, paid, rules).map_err(|error| internal_error(&error))?;
-        let fee = self.row.fee(source, fee, rules).map_err(|error| internal_error(&error))?;
-        let postings = [posting(PostingKind::Repayment, repaid), posting(PostingKind::Fee, fee)];
-        let postings: Vec<_> = postings.into_iter().filter(|posting| !posting.lines.is_empty()).collect();
-        post_instruction(tx, &postings, &[&self.row.account_ref, source], &format!("loan {account}")).await?;
+        let repaid = self
+            .row
+            .repayment(source, paid, rules)
+            .map_err(|error| internal_error(&error))?;
+        let fee = self
+            .row
+            .fee(source, fee, rules)
+            .map_err(|error| internal_error(&error))?;
+        let postings = [
+            posting(PostingKind::Repayment, repaid),
+            posting(PostingKind::Fee, fee),
+        ];
+        let postings: Vec<_> = postings
+            .into_iter()
+            .filter(|posting| !posting.lines.is_empty())
+            .collect();
+        post_instruction(
+            tx,
+            &postings,
+            &[&self.row.account_ref, source],
+            &format!("loan {account}"),
+        )
+        .await?;
         self.save(tx, state).await
     }
 
@@ -126,13 +166,24 @@ impl LockedLoan {
 
     /// Writes the loan off, closes its account and returns the lost principal.
     pub(crate) async fn write_off(&self, tx: &Transaction) -> Result<Money, Failure> {
-        let postings =
-            self.row.write_off(self.day, accounting_rules()?).map_err(|error| internal_error(&error))?;
+        let postings = self
+            .row
+            .write_off(self.day, accounting_rules()?)
+            .map_err(|error| internal_error(&error))?;
         let account = self.row.account_ref.account.to_string();
-        post_instruction(tx, &postings, &[&self.row.account_ref], &format!("write-off of loan {account}"))
-            .await?;
+        post_instruction(
+            tx,
+            &postings,
+            &[&self.row.account_ref],
+            &format!("write-off of loan {account}"),
+        )
+        .await?;
         tx.query(CLOSE, &[&account]).await?;
-        let minor = self.row.state.outstanding_minor().map_err(|error| internal_error(&error))?;
+        let minor = self
+            .row
+            .state
+            .outstanding_minor()
+            .map_err(|error| internal_error(&error))?;
         Ok(Money::new(minor, self.row.currency))
     }
 }

@@ -38,7 +38,10 @@ pub(crate) async fn read(
 }
 
 fn stored<'r>(row: &'r DepositRow<'_>) -> Option<(AccountNumber, &'r Overdraft)> {
-    Some((row.account_ref.account, row.state.as_ref()?.overdraft.as_ref()?))
+    Some((
+        row.account_ref.account,
+        row.state.as_ref()?.overdraft.as_ref()?,
+    ))
 }
 
 /// Stores changed overdrafts and deletes repaid ones.
@@ -53,7 +56,9 @@ pub(crate) async fn write(
         let known = before.get(account).copied();
         match &state.overdraft {
             None if known.is_some() => ended.push(account.to_string()),
-            Some(overdraft) if known != Some(overdraft) => changed.push((account.to_string(), overdraft)),
+            Some(overdraft) if known != Some(overdraft) => {
+                changed.push((account.to_string(), overdraft))
+            }
             _ => {}
         }
     }
@@ -63,10 +68,20 @@ pub(crate) async fn write(
     if changed.is_empty() {
         return Ok(());
     }
-    let since: Vec<Date> = changed.iter().map(|(_, overdraft)| overdraft.since).collect();
-    let minors: Vec<i64> = changed.iter().map(|(_, overdraft)| overdraft.allowance_minor).collect();
-    let classes = changed.iter().map(|(_, overdraft)| enum_to_text(&overdraft.class));
+    let since: Vec<Date> = changed
+        .iter()
+        .map(|(_, overdraft)| overdraft.since)
+        .collect();
+    let minors: Vec<i64> = changed
+        .iter()
+        .map(|(_, overdraft)| overdraft.allowance_minor)
+        .collect();
+    let classes = changed
+        .iter()
+        .map(|(_, overdraft)| enum_to_text(&overdraft.class));
     let classes = classes.collect::<Result<Vec<String>, _>>()?;
     let accounts: Vec<String> = changed.into_iter().map(|(account, _)| account).collect();
-    tx.query(UPSERT, &[&accounts, &since, &classes, &minors]).await.map(drop)
+    tx.query(UPSERT, &[&accounts, &since, &classes, &minors])
+        .await
+        .map(drop)
 }

@@ -22,7 +22,8 @@ use crate::ledger::locking::LockedAccounts;
 use crate::ledger::posting::PostingKind;
 use crate::ledger::writer::{Leg, NewPosting};
 
-const ACCOUNT_REFS: &str = "SELECT account, member, branch, product FROM accounts WHERE account = ANY($1)";
+const ACCOUNT_REFS: &str =
+    "SELECT account, member, branch, product FROM accounts WHERE account = ANY($1)";
 const INSERT_RECEIVABLES: &str = "
     INSERT INTO receivables (posting, account, since, amount_minor, open_minor)
     SELECT posting, account, booking_day, amount_minor, amount_minor FROM postings WHERE posting = ANY($1)";
@@ -45,7 +46,10 @@ pub(crate) async fn account_refs(
         return Ok(BTreeMap::new());
     }
     let found = tx.query(ACCOUNT_REFS, &[&accounts]).await?;
-    found.iter().map(|row| Ok((row.try_get("account")?, account_ref(row)?))).collect()
+    found
+        .iter()
+        .map(|row| Ok((row.try_get("account")?, account_ref(row)?)))
+        .collect()
 }
 
 /// What initiated a posting.
@@ -94,8 +98,9 @@ async fn post_all(
     let entries = postings.iter().map(|posting| posting.lines.len()).sum();
     let (mut accounts, mut writer) = LockedAccounts::lock(tx, &moved, entries).await?;
     // Post interest debits last, after credits such as the related tax refund.
-    let (debits, others): (Vec<&Posting>, Vec<&Posting>) =
-        postings.iter().partition(|posting| is_interest_debit(posting, ends));
+    let (debits, others): (Vec<&Posting>, Vec<&Posting>) = postings
+        .iter()
+        .partition(|posting| is_interest_debit(posting, ends));
     let mut drafts = Vec::with_capacity(postings.len());
     for posting in others.into_iter().chain(debits) {
         let mut draft = header(posting, source)?;
@@ -106,7 +111,9 @@ async fn post_all(
         drafts.push(draft);
     }
     let booked: usize = drafts.iter().map(|draft| draft.legs.len()).sum();
-    let short = drafts.iter().filter(|draft| draft.kind == PostingKind::Shortfall);
+    let short = drafts
+        .iter()
+        .filter(|draft| draft.kind == PostingKind::Shortfall);
     let short: Vec<Uuid> = short.map(|draft| draft.posting).collect();
     writer.allocate(tx, booked - entries).await?;
     writer.post(tx, drafts).await?;
@@ -115,7 +122,8 @@ async fn post_all(
 
 /// True if the posting debits a customer with overdraft interest, or with interest that was paid in excess.
 fn is_interest_debit(posting: &Posting, ends: &BTreeMap<AccountNumber, &AccountRef>) -> bool {
-    let is_debit = |line: &Line| line.entry.side == Side::Debit && matches!(owner(line, ends), Ok(Some(_)));
+    let is_debit =
+        |line: &Line| line.entry.side == Side::Debit && matches!(owner(line, ends), Ok(Some(_)));
     posting.key.kind == DomainKind::Interest && posting.lines.iter().any(is_debit)
 }
 
@@ -133,25 +141,49 @@ pub(crate) fn posting_id(key: &PostingKey, booked_on: Date) -> Uuid {
 }
 
 /// The customer account whose balance a line changes, if the line has that account's principal code.
-fn owner(line: &Line, ends: &BTreeMap<AccountNumber, &AccountRef>) -> Result<Option<AccountNumber>, Failure> {
-    let Some(account) = line.account else { return Ok(None) };
-    let end =
-        ends.get(&account).ok_or_else(|| Failure::internal("a line of an account that was not read"))?;
+fn owner(
+    line: &Line,
+    ends: &BTreeMap<AccountNumber, &AccountRef>,
+) -> Result<Option<AccountNumber>, Failure> {
+    let Some(account) = line.account else {
+        return Ok(None);
+    };
+    let end = ends
+        .get(&account)
+        .ok_or_else(|| Failure::internal("a line of an account that was not read"))?;
     Ok((principal_code_of(end)? == line.entry.code).then_some(account))
 }
 
 /// A posting without its legs.
 fn header(posting: &Posting, source: PostingSource<'_>) -> Result<NewPosting, Failure> {
-    let line = posting.lines.first().ok_or_else(|| Failure::internal("a posting without lines"))?;
+    let line = posting
+        .lines
+        .first()
+        .ok_or_else(|| Failure::internal("a posting without lines"))?;
     let between = accounting_rules()?.chart.for_purpose(Purpose::Interbranch);
-    let own = posting.lines.iter().filter(|line| line.entry.code != between);
-    let credits = own.filter(|line| line.entry.side == Side::Credit).map(|line| line.entry.amount.minor);
-    let amount = Money::new(credits.fold(0, i64::saturating_add), line.entry.amount.currency);
+    let own = posting
+        .lines
+        .iter()
+        .filter(|line| line.entry.code != between);
+    let credits = own
+        .filter(|line| line.entry.side == Side::Credit)
+        .map(|line| line.entry.amount.minor);
+    let amount = Money::new(
+        credits.fold(0, i64::saturating_add),
+        line.entry.amount.currency,
+    );
     let is_aggregate = posting.lines.iter().all(|line| line.account.is_none());
-    let account = if is_aggregate { BANK.to_owned() } else { posting.key.account.to_string() };
+    let account = if is_aggregate {
+        BANK.to_owned()
+    } else {
+        posting.key.account.to_string()
+    };
     let (id, text) = match source {
         PostingSource::EndOfDay => {
-            let text = posting.text.clone().unwrap_or_else(|| format!("end of day {}", posting.key.day));
+            let text = posting
+                .text
+                .clone()
+                .unwrap_or_else(|| format!("end of day {}", posting.key.day));
             (posting_id(&posting.key, posting.booked_on), text)
         }
         PostingSource::Instruction(text) => (Uuid::now_v7(), text.to_owned()),
@@ -175,13 +207,22 @@ fn leg(
     };
     let amount = Money::new(minor, entry.amount.currency);
     let (account, balance_after) = match owner(line, ends)? {
-        Some(number) => (number.to_string(), Some(adjust_balance(accounts, number, minor)?)),
+        Some(number) => (
+            number.to_string(),
+            Some(adjust_balance(accounts, number, minor)?),
+        ),
         None if entry.code == accounting_rules()?.chart.for_purpose(Purpose::Interbranch) => {
             (INTERBRANCH.to_owned(), None)
         }
         None => (BANK.to_owned(), None),
     };
-    Ok(Leg { account, amount, balance_after, gl: Some(entry_gl_key(entry)), default_gl: None })
+    Ok(Leg {
+        account,
+        amount,
+        balance_after,
+        gl: Some(entry_gl_key(entry)),
+        default_gl: None,
+    })
 }
 
 /// Covers the part of an interest or tax debit that the account cannot fund and books it as a receivable.
@@ -200,19 +241,34 @@ fn shortfall(
     if !of_interest || entry.side == Side::Credit {
         return Ok(None);
     }
-    let Some(number) = owner(line, ends)? else { return Ok(None) };
+    let Some(number) = owner(line, ends)? else {
+        return Ok(None);
+    };
     let account = locked(accounts, number)?;
-    let available =
-        account.balance_minor.saturating_sub(account.limit_minor).saturating_sub(account.held_minor);
+    let available = account
+        .balance_minor
+        .saturating_sub(account.limit_minor)
+        .saturating_sub(account.held_minor);
     let minor = entry.amount.minor - available.max(0);
     if minor <= 0 {
         return Ok(None);
     }
     let currency = entry.amount.currency;
-    let receivable = gl_key(&entry.entity, accounting_rules()?.chart.for_purpose(Purpose::DueFromCustomers));
+    let receivable = gl_key(
+        &entry.entity,
+        accounting_rules()?
+            .chart
+            .for_purpose(Purpose::DueFromCustomers),
+    );
     let legs = vec![
-        Leg { gl: Some(receivable), ..Leg::internal(BANK, Money::new(-minor, currency)) },
-        Leg { gl: Some(entry_gl_key(entry)), ..account.force_credit(minor)? },
+        Leg {
+            gl: Some(receivable),
+            ..Leg::internal(BANK, Money::new(-minor, currency))
+        },
+        Leg {
+            gl: Some(entry_gl_key(entry)),
+            ..account.force_credit(minor)?
+        },
     ];
     Ok(Some(NewPosting {
         posting: Uuid::now_v7(),
@@ -224,17 +280,30 @@ fn shortfall(
     }))
 }
 
-fn locked(accounts: &mut LockedAccounts, number: AccountNumber) -> Result<&mut LockedAccount, Failure> {
-    accounts.get(number).map_err(|_| Failure::internal(format!("locked account {number} is missing")))
+fn locked(
+    accounts: &mut LockedAccounts,
+    number: AccountNumber,
+) -> Result<&mut LockedAccount, Failure> {
+    accounts
+        .get(number)
+        .map_err(|_| Failure::internal(format!("locked account {number} is missing")))
 }
 
 /// Changes a balance regardless of the account's state. The overdraft limit still applies.
-fn adjust_balance(accounts: &mut LockedAccounts, number: AccountNumber, minor: i64) -> Result<i64, Failure> {
+fn adjust_balance(
+    accounts: &mut LockedAccounts,
+    number: AccountNumber,
+    minor: i64,
+) -> Result<i64, Failure> {
     let account = locked(accounts, number)?;
     let after = account.balance_minor.checked_add(minor);
-    let after = after.filter(|after| minor > 0 || *after >= account.limit_minor).ok_or_else(|| {
-        Failure::internal(format!("account {number} has insufficient funds for an end-of-day debit"))
-    })?;
+    let after = after
+        .filter(|after| minor > 0 || *after >= account.limit_minor)
+        .ok_or_else(|| {
+            Failure::internal(format!(
+                "account {number} has insufficient funds for an end-of-day debit"
+            ))
+        })?;
     account.balance_minor = after;
     Ok(after)
 }
@@ -287,7 +356,10 @@ mod tests {
         assert_eq!(id, posting_id(&key(day, 0), next));
         assert_ne!(id, posting_id(&key(day, 1), next));
         assert!(id < posting_id(&key(next, 0), date(2026, 3, 22)));
-        assert_eq!((id.get_version_num(), id.get_variant()), (8, uuid::Variant::RFC4122));
+        assert_eq!(
+            (id.get_version_num(), id.get_variant()),
+            (8, uuid::Variant::RFC4122)
+        );
     }
 
     #[test]
@@ -302,7 +374,10 @@ mod tests {
             (-20, -50, 0, Some(70), -50),
             (0, 0, 0, Some(100), 0),
         ] {
-            let account = LockedAccount { held_minor: held, ..test_account(7, balance, limit) };
+            let account = LockedAccount {
+                held_minor: held,
+                ..test_account(7, balance, limit)
+            };
             let number = account.number;
             let end = AccountRef {
                 account: number,
@@ -310,14 +385,30 @@ mod tests {
                 product: product_class("personal-current"),
             };
             let code = principal_code_of(&end).unwrap();
-            let entry = Entry { entity: place.clone(), code, side: Side::Debit, amount };
-            let (line, ends) = (Line { account: Some(number), entry }, BTreeMap::from([(number, &end)]));
+            let entry = Entry {
+                entity: place.clone(),
+                code,
+                side: Side::Debit,
+                amount,
+            };
+            let (line, ends) = (
+                Line {
+                    account: Some(number),
+                    entry,
+                },
+                BTreeMap::from([(number, &end)]),
+            );
             let mut accounts: LockedAccounts = [account].into_iter().collect();
             let mut short = |kind| {
                 let debit = NewPosting::new(Uuid::nil(), kind, "", amount, "");
-                shortfall(&debit, &line, &ends, &mut accounts).unwrap().map(|draft| draft.amount.minor)
+                shortfall(&debit, &line, &ends, &mut accounts)
+                    .unwrap()
+                    .map(|draft| draft.amount.minor)
             };
-            assert_eq!((short(PostingKind::Repayment), short(PostingKind::Interest)), (None, owed));
+            assert_eq!(
+                (short(PostingKind::Repayment), short(PostingKind::Interest)),
+                (None, owed)
+            );
             assert_eq!(adjust_balance(&mut accounts, number, -100).unwrap(), left);
         }
     }

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use dujiang_bank_domain::end_of_day::posting::{AccountRef, INTRADAY_PART};
-use dujiang_bank_domain::end_of_day::receivables::{CollectionRun, Debtor, OpenItem, month_fee, opening_fee};
+use dujiang_bank_domain::end_of_day::receivables::{
+    CollectionRun, Debtor, OpenItem, month_fee, opening_fee,
+};
 use dujiang_bank_domain::end_of_day::{Phase, Posting, SliceId, Step};
 use dujiang_bank_domain::parties::state::{AccountAction, Lifecycle};
 use dujiang_bank_domain::rules::product::fee::FeeEvent;
@@ -61,10 +63,18 @@ impl DebtorAccount {
             member: end.entity.member.to_string(),
             cohort: row.try_get("cohort")?,
             opened: row.try_get("opened_on")?,
-            version: version.try_into().map_err(|_| Failure::internal("negative product version"))?,
+            version: version
+                .try_into()
+                .map_err(|_| Failure::internal("negative product version"))?,
         };
         let (currency, product) = (currency_of(row)?, row.try_get("product")?);
-        Ok(Self { end, currency, product, agreement, state: enum_from_text(row.try_get("state")?)? })
+        Ok(Self {
+            end,
+            currency,
+            product,
+            agreement,
+            state: enum_from_text(row.try_get("state")?)?,
+        })
     }
 
     /// The monthly fee due at the end of a day, unless the account's state exempts it.
@@ -89,7 +99,9 @@ pub(crate) async fn collect_slice(
     let (after, through) = bounds(slice);
     let limit = i64::try_from(size).unwrap_or(i64::MAX);
     let charged = charged_on(slice.day, catalog);
-    let found = tx.query(CANDIDATES, &[&after, &through, &limit, &charged]).await?;
+    let found = tx
+        .query(CANDIDATES, &[&after, &through, &limit, &charged])
+        .await?;
     let candidates = found
         .iter()
         .map(|row| parse_account_number(row.try_get("account")?))
@@ -99,20 +111,35 @@ pub(crate) async fn collect_slice(
     let available = available_funds::lock(tx, slice.day, &candidates, &[]).await?;
     let accounts = read(tx, &candidates).await?;
     charge(tx, slice.day, &accounts, catalog).await?;
-    let booked_on = slice.day.tomorrow().map_err(|error| internal_error(&error))?;
-    let when = CollectionRun { day: slice.day, booked_on, first_part: 0 };
+    let booked_on = slice
+        .day
+        .tomorrow()
+        .map_err(|error| internal_error(&error))?;
+    let when = CollectionRun {
+        day: slice.day,
+        booked_on,
+        first_part: 0,
+    };
     collect(tx, when, &accounts, &available).await?;
     Ok(done)
 }
 
 /// Products that charge a fee at the end of a day.
 fn charged_on(day: Date, catalog: &Catalog) -> Vec<&str> {
-    if day == day.last_of_month() { catalog.with_fee(FeeEvent::Month) } else { Vec::new() }
+    if day == day.last_of_month() {
+        catalog.with_fee(FeeEvent::Month)
+    } else {
+        Vec::new()
+    }
 }
 
 async fn read(tx: &Transaction, accounts: &[AccountNumber]) -> Result<Vec<DebtorAccount>, Failure> {
     let names: Vec<String> = accounts.iter().map(ToString::to_string).collect();
-    tx.query(ACCOUNTS, &[&names]).await?.iter().map(DebtorAccount::from_row).collect()
+    tx.query(ACCOUNTS, &[&names])
+        .await?
+        .iter()
+        .map(DebtorAccount::from_row)
+        .collect()
 }
 
 /// Idempotently charges the fees due at the end of a day.
@@ -135,7 +162,10 @@ async fn charge(
         postings.remove(&row.try_get::<_, Uuid>("posting")?);
     }
     let postings: Vec<Posting> = postings.into_values().collect();
-    let ends = accounts.iter().map(|account| (account.end.account, &account.end)).collect();
+    let ends = accounts
+        .iter()
+        .map(|account| (account.end.account, &account.end))
+        .collect();
     post_receivables(tx, &postings, &ends).await
 }
 
@@ -146,7 +176,9 @@ async fn post_receivables(
     ends: &BTreeMap<AccountNumber, &AccountRef>,
 ) -> Result<(), Failure> {
     post_end_of_day(tx, postings, ends).await?;
-    let ids = postings.iter().map(|posting| posting_id(&posting.key, posting.booked_on));
+    let ids = postings
+        .iter()
+        .map(|posting| posting_id(&posting.key, posting.booked_on));
     record_receivables(tx, &ids.collect::<Vec<Uuid>>()).await
 }
 
@@ -157,20 +189,41 @@ async fn collect(
     accounts: &[DebtorAccount],
     available: &BTreeMap<AccountNumber, i64>,
 ) -> Result<i64, Failure> {
-    let names: Vec<String> = accounts.iter().map(|account| account.end.account.to_string()).collect();
+    let names: Vec<String> = accounts
+        .iter()
+        .map(|account| account.end.account.to_string())
+        .collect();
     let mut open: BTreeMap<AccountNumber, Vec<(Uuid, OpenItem)>> = BTreeMap::new();
     for row in tx.query(OPEN, &[&names]).await? {
-        let (since, text, open_minor) =
-            (row.try_get("since")?, row.try_get("text")?, row.try_get("open_minor")?);
-        let owed = (row.try_get("posting")?, OpenItem { since, text, open_minor });
-        open.entry(parse_account_number(row.try_get("account")?)?).or_default().push(owed);
+        let (since, text, open_minor) = (
+            row.try_get("since")?,
+            row.try_get("text")?,
+            row.try_get("open_minor")?,
+        );
+        let owed = (
+            row.try_get("posting")?,
+            OpenItem {
+                since,
+                text,
+                open_minor,
+            },
+        );
+        open.entry(parse_account_number(row.try_get("account")?)?)
+            .or_default()
+            .push(owed);
     }
-    let (mut paid, mut minors, mut postings, mut left) = (Vec::new(), Vec::new(), Vec::new(), 0_i64);
+    let (mut paid, mut minors, mut postings, mut left) =
+        (Vec::new(), Vec::new(), Vec::new(), 0_i64);
     for account in accounts {
         let number = account.end.account;
-        let Some(open) = open.remove(&number) else { continue };
+        let Some(open) = open.remove(&number) else {
+            continue;
+        };
         let (ids, owed): (Vec<Uuid>, Vec<OpenItem>) = open.into_iter().unzip();
-        left = owed.iter().map(|owed| owed.open_minor).fold(left, i64::saturating_add);
+        left = owed
+            .iter()
+            .map(|owed| owed.open_minor)
+            .fold(left, i64::saturating_add);
         let available_minor = available.get(&number).copied().unwrap_or(0);
         let debtor = Debtor {
             account_ref: account.end.clone(),
@@ -178,8 +231,9 @@ async fn collect(
             items: owed,
             available_minor,
         };
-        let (taken, booked) =
-            debtor.collect(when, accounting_rules()?).map_err(|error| internal_error(&error))?;
+        let (taken, booked) = debtor
+            .collect(when, accounting_rules()?)
+            .map_err(|error| internal_error(&error))?;
         for (id, minor) in ids.into_iter().zip(taken).filter(|(_, minor)| *minor > 0) {
             left -= minor;
             paid.push(id);
@@ -188,7 +242,10 @@ async fn collect(
         postings.extend(booked);
     }
     if !postings.is_empty() {
-        let ends = accounts.iter().map(|account| (account.end.account, &account.end)).collect();
+        let ends = accounts
+            .iter()
+            .map(|account| (account.end.account, &account.end))
+            .collect();
         post_end_of_day(tx, &postings, &ends).await?;
         tx.query(PAY, &[&paid, &minors]).await?;
     }
@@ -203,13 +260,24 @@ pub(crate) async fn charge_opening(
     fee: Money,
 ) -> Result<(), Failure> {
     let ends = account_refs(tx, &[account]).await?;
-    let end = ends.get(account).ok_or_else(|| Failure::internal("the new account is missing"))?;
-    let posting = opening_fee(day, end, fee, accounting_rules()?).map_err(|error| internal_error(&error))?;
-    post_receivables(tx, posting.as_slice(), &BTreeMap::from([(end.account, end)])).await
+    let end = ends
+        .get(account)
+        .ok_or_else(|| Failure::internal("the new account is missing"))?;
+    let posting =
+        opening_fee(day, end, fee, accounting_rules()?).map_err(|error| internal_error(&error))?;
+    post_receivables(
+        tx,
+        posting.as_slice(),
+        &BTreeMap::from([(end.account, end)]),
+    )
+    .await
 }
 
 /// Collects all receivables from a locked account before closure. Rejected if its balance is insufficient.
-pub(crate) async fn collect_on_closure(tx: &Transaction, account: AccountNumber) -> Result<(), Failure> {
+pub(crate) async fn collect_on_closure(
+    tx: &Transaction,
+    account: AccountNumber,
+) -> Result<(), Failure> {
     let day = business_day::read(tx).await?;
     let accounts = read(tx, &[account]).await?;
     let is_pending =
@@ -219,8 +287,15 @@ pub(crate) async fn collect_on_closure(tx: &Transaction, account: AccountNumber)
         charge(tx, closing, &accounts, &Catalog::read(tx).await?).await?;
     }
     let (mut locked, _) = LockedAccounts::lock(tx, &[account], 0).await?;
-    let balance = locked.get(account).map_err(Failure::Rejected)?.balance_minor;
-    let when = CollectionRun { day: day.open(), booked_on: day.open(), first_part: INTRADAY_PART };
+    let balance = locked
+        .get(account)
+        .map_err(Failure::Rejected)?
+        .balance_minor;
+    let when = CollectionRun {
+        day: day.open(),
+        booked_on: day.open(),
+        first_part: INTRADAY_PART,
+    };
     let left = collect(tx, when, &accounts, &BTreeMap::from([(account, balance)])).await?;
     if left > 0 {
         let detail = format!(

@@ -14,12 +14,19 @@ pub(crate) struct SliceProgress {
 
 impl SliceProgress {
     /// Derives the progress from rows sorted by account and the limit with which they were read.
-    pub(crate) fn of<T>(rows: &[T], max_rows: usize, account: impl Fn(&T) -> AccountNumber) -> Self {
+    pub(crate) fn of<T>(
+        rows: &[T],
+        max_rows: usize,
+        account: impl Fn(&T) -> AccountNumber,
+    ) -> Self {
         let reached = match rows.last() {
             Some(last) if rows.len() == max_rows => SliceExtent::Account(account(last)),
             _ => SliceExtent::End,
         };
-        Self { accounts: rows.len(), reached }
+        Self {
+            accounts: rows.len(),
+            reached,
+        }
     }
 
     /// The last processed account, or `None` at the end of the range.
@@ -37,8 +44,13 @@ const AFTER_ALL: &str = "~";
 
 /// The exclusive lower and inclusive upper bound of a slice.
 pub(crate) fn bounds(slice: SliceId) -> (String, String) {
-    let text = |number: Option<AccountNumber>, none: &str| number.map_or(none.to_owned(), |n| n.to_string());
-    (text(slice.after, BEFORE_ALL), text(slice.through, AFTER_ALL))
+    let text = |number: Option<AccountNumber>, none: &str| {
+        number.map_or(none.to_owned(), |n| n.to_string())
+    };
+    (
+        text(slice.after, BEFORE_ALL),
+        text(slice.through, AFTER_ALL),
+    )
 }
 
 /// Bounds that match exactly one account: no other valid number differs from it only in the check digit.

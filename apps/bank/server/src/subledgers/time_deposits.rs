@@ -50,13 +50,18 @@ pub(crate) async fn accrue_day(
     let deposits = read(tx, day, (after, through), catalog).await?;
     let next = day.tomorrow().map_err(|error| internal_error(&error))?;
     let announced = (&catalog.rates, catalog.tables.holidays(next)?);
-    let slice =
-        accrue(day, &deposits, announced, accounting_rules()?).map_err(|error| internal_error(&error))?;
-    let ends = deposits.iter().flat_map(|deposit| [&deposit.account_ref, &deposit.paid_to]);
+    let slice = accrue(day, &deposits, announced, accounting_rules()?)
+        .map_err(|error| internal_error(&error))?;
+    let ends = deposits
+        .iter()
+        .flat_map(|deposit| [&deposit.account_ref, &deposit.paid_to]);
     let ends: BTreeMap<AccountNumber, &AccountRef> = ends.map(|end| (end.account, end)).collect();
     post_end_of_day(tx, &slice.postings, &ends).await?;
-    let matured =
-        slice.matured.iter().map(|(account, contract)| (*account, contract.as_ref())).collect::<Vec<_>>();
+    let matured = slice
+        .matured
+        .iter()
+        .map(|(account, contract)| (*account, contract.as_ref()))
+        .collect::<Vec<_>>();
     save(tx, next, &matured).await
 }
 
@@ -68,7 +73,10 @@ async fn read<'c>(
     catalog: &'c Catalog,
 ) -> Result<Vec<TimeDeposit<'c>>, Failure> {
     let rows = tx.query(CONTRACTS, &[&after, &through, &day]).await?;
-    let names = rows.iter().map(|row| row.try_get("paid_to")).collect::<Result<Vec<&str>, _>>()?;
+    let names = rows
+        .iter()
+        .map(|row| row.try_get("paid_to"))
+        .collect::<Result<Vec<&str>, _>>()?;
     let payees = account_refs(tx, &names).await?;
     let mut deposits = Vec::with_capacity(rows.len());
     for (row, payee) in rows.iter().zip(&names) {
@@ -100,8 +108,9 @@ fn deposit<'c>(
     let line = catalog.line(row.try_get("product")?)?;
     let kind = |day: Date| -> Result<&'c ProductKind, Failure> {
         // There are no terms before the opening day.
-        let terms =
-            line.terms(&agreement, day.max(agreement.opened)).map_err(|error| internal_error(&error))?;
+        let terms = line
+            .terms(&agreement, day.max(agreement.opened))
+            .map_err(|error| internal_error(&error))?;
         Ok(terms.kind)
     };
     let before = day.yesterday().map_err(|error| internal_error(&error))?;
@@ -129,9 +138,12 @@ async fn save(
     };
     let document =
         |contract: &Holding| serde_json::to_value(contract).map_err(|error| internal_error(&error));
-    let documents: Vec<Option<Value>> =
-        contract.iter().map(|(_, contract)| contract.map(document).transpose()).collect::<Result<_, _>>()?;
-    tx.query(UPSERT, &[&names(|_| true), &since, &documents]).await?;
+    let documents: Vec<Option<Value>> = contract
+        .iter()
+        .map(|(_, contract)| contract.map(document).transpose())
+        .collect::<Result<_, _>>()?;
+    tx.query(UPSERT, &[&names(|_| true), &since, &documents])
+        .await?;
     let ended = names(|contract| contract.is_none());
     tx.query(CLOSE, &[&ended]).await?;
     record_system_change(tx, &ended, "close").await
@@ -143,10 +155,15 @@ pub(crate) async fn insert_contracts(
     day: Date,
     deposits: &[(AccountNumber, AccountNumber, Holding)],
 ) -> Result<(), Failure> {
-    let (accounts, payees): (Vec<String>, Vec<String>) =
-        deposits.iter().map(|(account, from, _)| (account.to_string(), from.to_string())).unzip();
+    let (accounts, payees): (Vec<String>, Vec<String>) = deposits
+        .iter()
+        .map(|(account, from, _)| (account.to_string(), from.to_string()))
+        .unzip();
     tx.query(INSERT_PAYEES, &[&accounts, &payees]).await?;
-    let contract: Vec<_> = deposits.iter().map(|(account, _, contract)| (*account, Some(contract))).collect();
+    let contract: Vec<_> = deposits
+        .iter()
+        .map(|(account, _, contract)| (*account, Some(contract)))
+        .collect();
     save(tx, day, &contract).await
 }
 
@@ -165,10 +182,16 @@ impl<'c> CurrentContract<'c> {
         catalog: &'c Catalog,
     ) -> Result<Self, Failure> {
         // One statement locks both accounts in number order, which prevents deadlocks.
-        let payee =
-            tx.query_opt(PAYEE, &[&account.to_string()]).await?.ok_or_else(|| account_not_found(account))?;
-        let (_, writer) =
-            LockedAccounts::lock(tx, &[account, parse_account_number(payee.try_get("paid_to")?)?], 0).await?;
+        let payee = tx
+            .query_opt(PAYEE, &[&account.to_string()])
+            .await?
+            .ok_or_else(|| account_not_found(account))?;
+        let (_, writer) = LockedAccounts::lock(
+            tx,
+            &[account, parse_account_number(payee.try_get("paid_to")?)?],
+            0,
+        )
+        .await?;
         // Read this before the contract: once the previous day is closed, all its changes are visible.
         let closing = business_day::read(tx).await?.closing().is_some();
         let current = Self::read(tx, account, writer.day(), catalog).await?;
@@ -179,7 +202,8 @@ impl<'c> CurrentContract<'c> {
                 .is_maturity_pending(current.day, holidays)
                 .map_err(|error| internal_error(&error))?
         {
-            let detail = "the deposit matures today and maturity processing is pending; retry later";
+            let detail =
+                "the deposit matures today and maturity processing is pending; retry later";
             return Err(Failure::not_executed(Code::Overloaded, detail));
         }
         Ok(current)
@@ -202,9 +226,16 @@ impl<'c> CurrentContract<'c> {
     ) -> Result<Self, Failure> {
         let (after, through) = bounds_of(account);
         let deposits = read(tx, day, (&after, &through), catalog).await?;
-        let mut deposit = deposits.into_iter().next().ok_or_else(|| account_not_found(account))?;
+        let mut deposit = deposits
+            .into_iter()
+            .next()
+            .ok_or_else(|| account_not_found(account))?;
         deposit.holding = deposit.holding.on(day);
-        Ok(Self { deposit, day, catalog })
+        Ok(Self {
+            deposit,
+            day,
+            catalog,
+        })
     }
 
     /// Replaces the contract and writes the instruction's postings.
@@ -215,15 +246,28 @@ impl<'c> CurrentContract<'c> {
         postings: &[Posting],
         text: &str,
     ) -> Result<(), Failure> {
-        post_instruction(tx, postings, &[&self.deposit.account_ref, &self.deposit.paid_to], text).await?;
-        save(tx, self.day, &[(self.deposit.account_ref.account, contract)]).await
+        post_instruction(
+            tx,
+            postings,
+            &[&self.deposit.account_ref, &self.deposit.paid_to],
+            text,
+        )
+        .await?;
+        save(
+            tx,
+            self.day,
+            &[(self.deposit.account_ref.account, contract)],
+        )
+        .await
     }
 
     /// Stores a contract with a new or cancelled withdrawal notice.
     pub(crate) async fn amend(&self, tx: &Transaction, contract: &Holding) -> Result<(), Failure> {
         let (rates, rules) = (&self.catalog.rates, accounting_rules()?);
-        let postings =
-            self.deposit.adjust_accrual(Some(contract), 0, self.day, rates, rules).map_err(rule_failure)?;
+        let postings = self
+            .deposit
+            .adjust_accrual(Some(contract), 0, self.day, rates, rules)
+            .map_err(rule_failure)?;
         self.change(tx, Some(contract), &postings, "notice").await
     }
 }

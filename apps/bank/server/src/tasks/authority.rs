@@ -20,8 +20,10 @@ use crate::policy::principal::{Mode, Principal, PrincipalType, Resource};
 use crate::policy::scope::Scope;
 
 const PAYEE: &str = "SELECT to_account FROM postings WHERE posting = $1 AND kind = 'transfer'";
-const OF_LOAN: &str = "SELECT FROM postings WHERE posting = $1 AND kind IN ('repayment', 'loan_drawn')";
-const PRINCIPAL: &str = "SELECT abs(balance_minor) AS minor, currency FROM accounts WHERE account = $1";
+const OF_LOAN: &str =
+    "SELECT FROM postings WHERE posting = $1 AND kind IN ('repayment', 'loan_drawn')";
+const PRINCIPAL: &str =
+    "SELECT abs(balance_minor) AS minor, currency FROM accounts WHERE account = $1";
 /// Locks the account so that the balance cannot grow between the limit check and execution.
 const BALANCE: &str =
     "SELECT balance_minor AS minor, currency FROM accounts WHERE account = $1 FOR NO KEY UPDATE";
@@ -42,7 +44,10 @@ pub(crate) enum Authority {
 
 /// A row's amount, at least one minor unit so that limits also apply to blocking an empty account.
 fn amount(row: &Row) -> Result<Money, Failure> {
-    Ok(Money::new(row.try_get::<_, i64>("minor")?.max(1), currency_of(row)?))
+    Ok(Money::new(
+        row.try_get::<_, i64>("minor")?.max(1),
+        currency_of(row)?,
+    ))
 }
 
 /// Looks up the amount to which limits apply.
@@ -66,7 +71,10 @@ impl Task {
             | Self::Transfer { value_day, .. } => value_day.map(|_| Scope::Corrections),
             Self::Opening(opening) => opening.is_privileged().then_some(Scope::Credit),
             Self::AccountStep { to, .. } => to.map(|_| Scope::Payments),
-            Self::Relation { relation, .. } => relation.holder_customer.is_some().then_some(Scope::Payments),
+            Self::Relation { relation, .. } => relation
+                .holder_customer
+                .is_some()
+                .then_some(Scope::Payments),
             _ => None,
         }
     }
@@ -82,27 +90,46 @@ impl Task {
     }
 
     /// Fails with `identity.forbidden` unless the principal reaches every resource that the task names.
-    pub(crate) async fn authorize(&self, tx: &Transaction, principal: &Principal) -> Result<(), Failure> {
+    pub(crate) async fn authorize(
+        &self,
+        tx: &Transaction,
+        principal: &Principal,
+    ) -> Result<(), Failure> {
         let (kind, object) = self.object();
         let mut resources = vec![match self {
-            Self::Officer(_) | Self::Limits { .. } if principal.kind() != PrincipalType::Officer => {
+            Self::Officer(_) | Self::Limits { .. }
+                if principal.kind() != PrincipalType::Officer =>
+            {
                 self.require_bootstrap(tx).await?;
                 Resource::Member(CENTRE)
             }
             Self::Officer(OfficerChange { member, .. }) | Self::Limits { member, .. } => {
-                Resource::Member(if staff::is_self_managed(tx, member).await? { member } else { CENTRE })
+                Resource::Member(if staff::is_self_managed(tx, member).await? {
+                    member
+                } else {
+                    CENTRE
+                })
             }
-            Self::Voucher { member, .. } | Self::VoucherReversal { member, .. } => Resource::Member(member),
+            Self::Voucher { member, .. } | Self::VoucherReversal { member, .. } => {
+                Resource::Member(member)
+            }
             _ if kind == "customer" => Resource::Customer(&object),
             _ if kind == "account" => Resource::Account(parse_account_number(&object)?),
             // The catalog, the list of members and the business day apply to the whole group.
             _ => Resource::Member(CENTRE),
         }];
         match self {
-            Self::Customer { member: Some(member), .. } => resources.push(Resource::Member(member)),
+            Self::Customer {
+                member: Some(member),
+                ..
+            } => resources.push(Resource::Member(member)),
             Self::Opening(opening) => {
                 // Customers choose their member; staff open accounts only at their own.
-                resources.extend(principal.member().map(|_| Resource::Member(&opening.member)));
+                resources.extend(
+                    principal
+                        .member()
+                        .map(|_| Resource::Member(&opening.member)),
+                );
                 resources.extend(opening.interest_to.map(Resource::Account));
             }
             // Reversing a transfer debits its payee.
@@ -133,7 +160,8 @@ impl Task {
 
     /// Determines the authority that the task needs.
     pub(crate) async fn authority(&self, tx: &Transaction) -> Result<Authority, Failure> {
-        let no_posting = || Failure::rejected(BankCode::PostingNotFound, "the posting was not found");
+        let no_posting =
+            || Failure::rejected(BankCode::PostingNotFound, "the posting was not found");
         match self {
             Self::Deposit { amount, .. } | Self::Suspense { amount, .. } => {
                 Ok(Authority::Amount(TransactionType::CashDeposit, *amount))
@@ -155,13 +183,23 @@ impl Task {
             | Self::Exchange { amount, .. }
             | Self::Payment { amount, .. }
             | Self::TimeDeposit { amount, .. }
-            | Self::TimeDepositWithdrawal { amount: Some(amount), .. }
-            | Self::Repayment { amount, .. }
-            | Self::EarlyRepayment { principal: Some(amount), .. } => {
-                Ok(Authority::Amount(TransactionType::Transfer, *amount))
+            | Self::TimeDepositWithdrawal {
+                amount: Some(amount),
+                ..
             }
-            Self::TimeDepositWithdrawal { account, amount: None }
-            | Self::EarlyRepayment { loan: account, principal: None } => {
+            | Self::Repayment { amount, .. }
+            | Self::EarlyRepayment {
+                principal: Some(amount),
+                ..
+            } => Ok(Authority::Amount(TransactionType::Transfer, *amount)),
+            Self::TimeDepositWithdrawal {
+                account,
+                amount: None,
+            }
+            | Self::EarlyRepayment {
+                loan: account,
+                principal: None,
+            } => {
                 authority_from_row(
                     tx,
                     TransactionType::Transfer,
@@ -171,15 +209,18 @@ impl Task {
                 )
                 .await
             }
-            Self::Voucher { member, voucher } => {
-                Ok(Authority::Amount(TransactionType::Voucher, voucher.total(member)?))
-            }
+            Self::Voucher { member, voucher } => Ok(Authority::Amount(
+                TransactionType::Voucher,
+                voucher.total(member)?,
+            )),
             Self::Reversal { posting, .. } | Self::VoucherReversal { posting, .. } => {
-                authority_from_row(tx, TransactionType::Reversal, POSTED, posting, no_posting()).await
+                authority_from_row(tx, TransactionType::Reversal, POSTED, posting, no_posting())
+                    .await
             }
-            Self::Block { amount: Some(amount), .. } => {
-                Ok(Authority::Amount(TransactionType::Block, *amount))
-            }
+            Self::Block {
+                amount: Some(amount),
+                ..
+            } => Ok(Authority::Amount(TransactionType::Block, *amount)),
             Self::Block { account, .. } => {
                 authority_from_row(
                     tx,
@@ -191,11 +232,22 @@ impl Task {
                 .await
             }
             Self::Lift { account, block, .. } => {
-                let row = tx.query_opt(BLOCKED, &[&account.to_string(), block]).await?;
-                let missing = || Failure::rejected(Code::NotFound, format!("block {block} was not found"));
-                Ok(Authority::Amount(TransactionType::Block, amount(&row.ok_or_else(missing)?)?))
+                let row = tx
+                    .query_opt(BLOCKED, &[&account.to_string(), block])
+                    .await?;
+                let missing =
+                    || Failure::rejected(Code::NotFound, format!("block {block} was not found"));
+                Ok(Authority::Amount(
+                    TransactionType::Block,
+                    amount(&row.ok_or_else(missing)?)?,
+                ))
             }
-            Self::AccountStep { account, step: LifecycleTransition::Close, to: Some(_), .. } => {
+            Self::AccountStep {
+                account,
+                step: LifecycleTransition::Close,
+                to: Some(_),
+                ..
+            } => {
                 authority_from_row(
                     tx,
                     TransactionType::Transfer,
@@ -216,8 +268,11 @@ impl Task {
             | Self::CustomerStep { .. } => Ok(Authority::Duty(Duty::Customers)),
             Self::WriteOff { .. } => Ok(Authority::Duty(Duty::WriteOffs)),
             Self::SuspenseRelease { item, to, .. } => {
-                let business =
-                    if to.is_some() { TransactionType::Transfer } else { TransactionType::CashWithdrawal };
+                let business = if to.is_some() {
+                    TransactionType::Transfer
+                } else {
+                    TransactionType::CashWithdrawal
+                };
                 authority_from_row(tx, business, IN_SUSPENSE, item, no_posting()).await
             }
             Self::ProductVersion { .. }
@@ -225,8 +280,12 @@ impl Task {
             | Self::Rate { .. }
             | Self::Table { .. }
             | Self::ExchangeRate { .. } => Ok(Authority::Duty(Duty::Catalog)),
-            Self::Member { .. } | Self::Officer(_) | Self::Limits { .. } => Ok(Authority::Duty(Duty::Staff)),
-            Self::CutOff { .. } | Self::ClosingHold { .. } => Ok(Authority::Duty(Duty::BusinessDay)),
+            Self::Member { .. } | Self::Officer(_) | Self::Limits { .. } => {
+                Ok(Authority::Duty(Duty::Staff))
+            }
+            Self::CutOff { .. } | Self::ClosingHold { .. } => {
+                Ok(Authority::Duty(Duty::BusinessDay))
+            }
         }
     }
 }

@@ -27,7 +27,10 @@ pub(crate) enum Initiator<'a> {
 }
 
 fn actor(officer: &Officer) -> Result<Actor, Failure> {
-    Ok(Actor { id: format!("{}/{}", officer.member, officer.id), role: enum_to_text(&officer.role)? })
+    Ok(Actor {
+        id: format!("{}/{}", officer.member, officer.id),
+        role: enum_to_text(&officer.role)?,
+    })
 }
 
 /// Runs a task's operation and journals it if required, with the object's state before and after.
@@ -43,18 +46,28 @@ pub(crate) async fn journaled(
     let (kind, object) = task.object();
     let before = snapshot(tx, kind, &object).await?;
     let outcome = operation.await?;
-    let response: Value = serde_json::from_str(outcome.body()).map_err(|error| internal_error(&error))?;
+    let response: Value =
+        serde_json::from_str(outcome.body()).map_err(|error| internal_error(&error))?;
     let now = snapshot(tx, kind, &object).await?;
     let after = json!({"object": now, "order": task.redacted()?, "response": response});
     let at = Timestamp::now();
     let (who, checker) = match initiator {
         Initiator::System => (system_actor(), None),
-        Initiator::Client(principal) => {
-            (Actor { id: caller_name(principal.claims()), role: "client".into() }, None)
-        }
+        Initiator::Client(principal) => (
+            Actor {
+                id: caller_name(principal.claims()),
+                role: "client".into(),
+            },
+            None,
+        ),
         Initiator::Officer { maker, checker } => (actor(maker)?, checker),
     };
-    let approval = checker.map(|checker| Ok::<_, Failure>(Approval { by: actor(checker)?, at }));
+    let approval = checker.map(|checker| {
+        Ok::<_, Failure>(Approval {
+            by: actor(checker)?,
+            at,
+        })
+    });
     let event = JournalAction {
         actor: who,
         at,

@@ -12,8 +12,7 @@ use crate::policy::principal::{Mode, Principal, PrincipalType};
 /// Locks the officer, which serializes the daily total.
 const LOCK_ACTIVE: &str = "
     SELECT member, officer, role, branch FROM officers WHERE member = $1 AND officer = $2 AND active FOR NO KEY UPDATE";
-pub(super) const ACTIVE: &str =
-    "SELECT member, officer, role, branch FROM officers WHERE member = $1 AND officer = $2 AND active";
+pub(super) const ACTIVE: &str = "SELECT member, officer, role, branch FROM officers WHERE member = $1 AND officer = $2 AND active";
 
 /// The register's entry for a principal, locked if `mode` is `Write`. Denies everyone but active officers.
 pub(crate) async fn active_officer(
@@ -21,12 +20,19 @@ pub(crate) async fn active_officer(
     principal: &Principal,
     mode: Mode,
 ) -> Result<Officer, Failure> {
-    let sql = if mode == Mode::Write { LOCK_ACTIVE } else { ACTIVE };
-    match tx.query_opt(sql, &[&principal.member(), &principal.claims().sub]).await? {
+    let sql = if mode == Mode::Write {
+        LOCK_ACTIVE
+    } else {
+        ACTIVE
+    };
+    match tx
+        .query_opt(sql, &[&principal.member(), &principal.claims().sub])
+        .await?
+    {
         Some(row) if principal.kind() == PrincipalType::Officer => officer_from_row(&row),
-        _ => {
-            Err(forbidden("the token's subject is not an active officer of its member; contact head office"))
-        }
+        _ => Err(forbidden(
+            "the token's subject is not an active officer of its member; contact head office",
+        )),
     }
 }
 

@@ -96,7 +96,9 @@ impl OfficerOrder {
     pub(super) fn from_row(row: &Row, unit: &Unit) -> Result<Self, Failure> {
         let order: Uuid = row.try_get("id")?;
         // Any account number in the unit's slots routes to it.
-        let any = unit.first_slot().and_then(|slot| AccountNumber::new(slot, 0));
+        let any = unit
+            .first_slot()
+            .and_then(|slot| AccountNumber::new(slot, 0));
         let any = any.ok_or_else(|| Failure::internal("the unit owns no slot"))?;
         let amount: Option<i64> = row.try_get("amount_minor")?;
         let mut task: Value = row.try_get("task")?;
@@ -108,7 +110,9 @@ impl OfficerOrder {
             state: OrderState::parse(row.try_get("state")?)?,
             location: format!("/v1/accounts/{any}/orders/{order}"),
             task,
-            amount: amount.map(|minor| Ok::<_, Failure>(Money::new(minor, currency_of(row)?))).transpose()?,
+            amount: amount
+                .map(|minor| Ok::<_, Failure>(Money::new(minor, currency_of(row)?)))
+                .transpose()?,
             member: row.try_get("member")?,
             maker: row.try_get("maker")?,
             required_role: row
@@ -123,7 +127,12 @@ impl OfficerOrder {
     }
 
     pub(crate) async fn read(tx: &Transaction, unit: &Unit, order: Uuid) -> Result<Self, Failure> {
-        Self::from_row(&tx.query_opt(FIND, &[&order]).await?.ok_or_else(|| order_not_found(order))?, unit)
+        Self::from_row(
+            &tx.query_opt(FIND, &[&order])
+                .await?
+                .ok_or_else(|| order_not_found(order))?,
+            unit,
+        )
     }
 }
 
@@ -161,6 +170,8 @@ impl TransactionBody for ListOrders<'_> {
     type Output = Vec<OfficerOrder>;
     async fn run(&self, tx: &Transaction) -> Result<Vec<OfficerOrder>, Failure> {
         let rows = tx.query(PENDING, &[&LIST_MAX, &self.member]).await?;
-        rows.iter().map(|row| OfficerOrder::from_row(row, self.unit)).collect()
+        rows.iter()
+            .map(|row| OfficerOrder::from_row(row, self.unit))
+            .collect()
     }
 }

@@ -29,22 +29,32 @@ impl TransactionBody for ReviewOrder<'_> {
     type Output = StoredResponse;
     async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
         let checker = active_officer(tx, self.principal, Mode::Write).await?;
-        let row = tx.query_opt(LOCK, &[&self.order]).await?.ok_or_else(|| order_not_found(self.order))?;
+        let row = tx
+            .query_opt(LOCK, &[&self.order])
+            .await?
+            .ok_or_else(|| order_not_found(self.order))?;
         let pending = OfficerOrder::from_row(&row, self.context.unit())?;
         if checker.member.as_str() != pending.member {
             return Err(forbidden(CheckerDenial::OtherMember));
         }
         if pending.state != OrderState::Pending {
-            return Err(Failure::rejected(Code::Rejected, format!("the order is {} already", pending.state)));
+            return Err(Failure::rejected(
+                Code::Rejected,
+                format!("the order is {} already", pending.state),
+            ));
         }
-        let maker = tx.query_opt(ACTIVE, &[&pending.member, &pending.maker]).await?;
+        let maker = tx
+            .query_opt(ACTIVE, &[&pending.member, &pending.maker])
+            .await?;
         let maker = maker.as_ref().map(officer_from_row).transpose()?;
         let task: Task = serde_json::from_value(row.try_get("task")?)
             .map_err(|error| Failure::internal(format!("order {}: {error}", self.order)))?;
-        let required_role =
-            pending.required_role.ok_or_else(|| Failure::internal("a pending order has no required role"))?;
+        let required_role = pending
+            .required_role
+            .ok_or_else(|| Failure::internal("a pending order has no required role"))?;
         let response = if self.approved {
-            let inactive = || forbidden("the maker is no longer an active officer; reject the order");
+            let inactive =
+                || forbidden("the maker is no longer an active officer; reject the order");
             let maker = maker.ok_or_else(inactive)?;
             // The responsible member may have changed since the order was entered.
             task.authorize(tx, self.principal).await?;
@@ -63,8 +73,13 @@ impl TransactionBody for ReviewOrder<'_> {
             record_rejection(tx, &task, &checker, self.order).await?;
             None
         };
-        let state = if self.approved { OrderState::Done } else { OrderState::Rejected };
-        tx.query(END, &[&self.order, &state.as_str(), &checker.id, &response]).await?;
+        let state = if self.approved {
+            OrderState::Done
+        } else {
+            OrderState::Rejected
+        };
+        tx.query(END, &[&self.order, &state.as_str(), &checker.id, &response])
+            .await?;
         StoredResponse::json(
             StatusCode::CREATED,
             &OfficerOrder::read(tx, self.context.unit(), self.order).await?,
@@ -97,8 +112,12 @@ impl ReviewOrder<'_> {
         checker: &Officer,
     ) -> Result<Value, Failure> {
         let key = format!("order {}", self.order);
-        let initiator = Initiator::Officer { maker, checker: Some(checker) };
-        let operation = Box::pin(task.execute(tx, self.context, self.principal, &key, Some(&maker.id)));
+        let initiator = Initiator::Officer {
+            maker,
+            checker: Some(checker),
+        };
+        let operation =
+            Box::pin(task.execute(tx, self.context, self.principal, &key, Some(&maker.id)));
         response_body(&journaling::journaled(tx, task, initiator, operation).await?)
     }
 }

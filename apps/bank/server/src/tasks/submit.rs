@@ -49,8 +49,13 @@ impl TransactionBody for SubmitTask<'_> {
         }
         if self.principal.kind() != PrincipalType::Officer {
             self.task.authorize(tx, self.principal).await?;
-            let done = Box::pin(self.task.execute(tx, self.context, self.principal, self.key, None));
-            return journaling::journaled(tx, self.task, Initiator::Client(self.principal), done).await;
+            let done =
+                Box::pin(
+                    self.task
+                        .execute(tx, self.context, self.principal, self.key, None),
+                );
+            return journaling::journaled(tx, self.task, Initiator::Client(self.principal), done)
+                .await;
         }
         let officer = active_officer(tx, self.principal, Mode::Write).await?;
         self.task.authorize(tx, self.principal).await?;
@@ -63,7 +68,10 @@ impl TransactionBody for SubmitTask<'_> {
                 StoredResponse::json(StatusCode::ACCEPTED, &pending)
             }
             Decision::Allowed => {
-                let initiator = Initiator::Officer { maker: &officer, checker: None };
+                let initiator = Initiator::Officer {
+                    maker: &officer,
+                    checker: None,
+                };
                 let done = Box::pin(self.task.execute(
                     tx,
                     self.context,
@@ -101,14 +109,21 @@ impl<'a> NewOrder<'a> {
             // Lock order: the day before the journal.
             _ => open_day(tx).await?,
         };
-        Ok(Self { officer, task, authority: task.authority(tx).await?, day })
+        Ok(Self {
+            officer,
+            task,
+            authority: task.authority(tx).await?,
+            day,
+        })
     }
 
     /// Decides whether the officer may act alone, needs a checker or is denied.
     pub(super) async fn decide(&self, tx: &Transaction) -> Result<Decision, Failure> {
         let decision = self.decide_by_authority(tx).await?;
         if decision == Decision::Allowed && self.task.always_needs_checker(tx).await? {
-            return Ok(Decision::NeedsChecker(self.officer.role.max(Role::SeniorTeller)));
+            return Ok(Decision::NeedsChecker(
+                self.officer.role.max(Role::SeniorTeller),
+            ));
         }
         Ok(decision)
     }
@@ -122,13 +137,22 @@ impl<'a> NewOrder<'a> {
         let limits = Limits::new(staff::limits(tx, member).await?)
             .map_err(|error| Failure::internal(format!("limits of {member}: {error}")))?;
         let (name, currency) = (enum_to_text(&business)?, amount.currency.code());
-        let row =
-            tx.query_one(UNCHECKED_TODAY, &[&member, &self.officer.id, &self.day, &name, &currency]).await?;
+        let row = tx
+            .query_one(
+                UNCHECKED_TODAY,
+                &[&member, &self.officer.id, &self.day, &name, &currency],
+            )
+            .await?;
         let today: i64 = row.try_get("minor")?;
         let member = self.officer.member.clone();
         Ok(limits.decide(
             self.officer,
-            &LimitRequest { business, channel: Channel::Counter, amount, member },
+            &LimitRequest {
+                business,
+                channel: Channel::Counter,
+                amount,
+                member,
+            },
             today,
         ))
     }
@@ -145,9 +169,15 @@ impl<'a> NewOrder<'a> {
             Authority::Amount(business, amount) => (Some(business), Some(amount)),
         };
         let business = business.as_ref().map(enum_to_text).transpose()?;
-        let (minor, currency) =
-            (amount.map(|amount| amount.minor), amount.map(|amount| amount.currency.code()));
-        let state = if required_role.is_some() { "pending" } else { "done" };
+        let (minor, currency) = (
+            amount.map(|amount| amount.minor),
+            amount.map(|amount| amount.currency.code()),
+        );
+        let state = if required_role.is_some() {
+            "pending"
+        } else {
+            "done"
+        };
         let ttl_hours = required_role.map(|_| APPROVAL_TTL_HOURS);
         let required_role = required_role.as_ref().map(enum_to_text).transpose()?;
         // A pending task is stored in full for later execution; an executed one is redacted.

@@ -25,7 +25,8 @@ use crate::operations::catalog::{
 };
 use crate::operations::closing_hold::ClosingHold;
 use crate::operations::customers::kyc::{
-    AddIdentityDocument, AddRelation, ChangeCustomerState, DocumentRequest, EndRelation, RelationRequest,
+    AddIdentityDocument, AddRelation, ChangeCustomerState, DocumentRequest, EndRelation,
+    RelationRequest,
 };
 use crate::operations::customers::registration::PutCustomer;
 use crate::operations::cut_off::TakeCutOff;
@@ -47,9 +48,19 @@ use crate::policy::principal::Principal;
 #[serde(tag = "task", rename_all = "snake_case")]
 pub(crate) enum Task {
     /// Cash deposit.
-    Deposit { to: AccountNumber, amount: Money, text: String, value_day: Option<Date> },
+    Deposit {
+        to: AccountNumber,
+        amount: Money,
+        text: String,
+        value_day: Option<Date>,
+    },
     /// Cash withdrawal.
-    Withdrawal { from: AccountNumber, amount: Money, text: String, value_day: Option<Date> },
+    Withdrawal {
+        from: AccountNumber,
+        amount: Money,
+        text: String,
+        value_day: Option<Date>,
+    },
     /// Transfer between accounts of this bank.
     Transfer {
         from: AccountNumber,
@@ -87,19 +98,39 @@ pub(crate) enum Task {
         renews: Option<bool>,
     },
     /// A time deposit is withdrawn; in full if there is no amount.
-    TimeDepositWithdrawal { account: AccountNumber, amount: Option<Money> },
+    TimeDepositWithdrawal {
+        account: AccountNumber,
+        amount: Option<Money>,
+    },
     /// Notice of a withdrawal is given, or cancelled if `None`.
-    Notice { account: AccountNumber, notice: Option<(Money, Date)> },
+    Notice {
+        account: AccountNumber,
+        notice: Option<(Money, Date)>,
+    },
     /// Revolving credit is drawn.
-    Draw { account: AccountNumber, amount: Money },
+    Draw {
+        account: AccountNumber,
+        amount: Money,
+    },
     /// An amount due on a loan is paid.
     Repayment { loan: AccountNumber, amount: Money },
     /// A loan is repaid early; in full if there is no amount.
-    EarlyRepayment { loan: AccountNumber, principal: Option<Money> },
+    EarlyRepayment {
+        loan: AccountNumber,
+        principal: Option<Money>,
+    },
     /// A customer is registered or renamed.
-    Customer { customer: String, name: String, member: Option<String> },
+    Customer {
+        customer: String,
+        name: String,
+        member: Option<String>,
+    },
     /// A posting is reversed.
-    Reversal { account: AccountNumber, posting: Uuid, text: String },
+    Reversal {
+        account: AccountNumber,
+        posting: Uuid,
+        text: String,
+    },
     /// An account block is placed.
     Block {
         account: AccountNumber,
@@ -110,9 +141,18 @@ pub(crate) enum Task {
         until: Option<Date>,
     },
     /// A block is lifted.
-    Lift { account: AccountNumber, block: i32, reason: BlockReason },
+    Lift {
+        account: AccountNumber,
+        block: i32,
+        reason: BlockReason,
+    },
     /// An account changes state.
-    AccountStep { account: AccountNumber, step: LifecycleTransition, to: Option<AccountNumber>, text: String },
+    AccountStep {
+        account: AccountNumber,
+        step: LifecycleTransition,
+        to: Option<AccountNumber>,
+        text: String,
+    },
     /// An account is opened.
     Opening(Box<OpenAccount>),
     /// A loan is disbursed.
@@ -122,17 +162,39 @@ pub(crate) enum Task {
     /// A loan is written off.
     WriteOff { loan: AccountNumber },
     /// Cash is placed in suspense.
-    Suspense { account: AccountNumber, amount: Money, text: String },
+    Suspense {
+        account: AccountNumber,
+        amount: Money,
+        text: String,
+    },
     /// A suspense item is credited or refunded.
-    SuspenseRelease { account: AccountNumber, item: Uuid, to: Option<AccountNumber>, text: String },
+    SuspenseRelease {
+        account: AccountNumber,
+        item: Uuid,
+        to: Option<AccountNumber>,
+        text: String,
+    },
     /// An identity document is added.
-    Document { customer: String, request: Box<DocumentRequest> },
+    Document {
+        customer: String,
+        request: Box<DocumentRequest>,
+    },
     /// A related party is added.
-    Relation { customer: String, relation: Box<RelationRequest> },
+    Relation {
+        customer: String,
+        relation: Box<RelationRequest>,
+    },
     /// A relation is ended.
-    RelationEnd { customer: String, relation: i32, until: Date },
+    RelationEnd {
+        customer: String,
+        relation: i32,
+        until: Date,
+    },
     /// A customer changes state.
-    CustomerStep { customer: String, step: PartyTransition },
+    CustomerStep {
+        customer: String,
+        step: PartyTransition,
+    },
     /// A version of a product is added.
     ProductVersion { code: String, product: Box<Product> },
     /// A version is launched, or its sale ended.
@@ -142,19 +204,37 @@ pub(crate) enum Task {
     /// A table is announced.
     Table { name: String, table: TableRequest },
     /// A member is registered or renamed.
-    Member { member: String, request: MemberRequest },
+    Member {
+        member: String,
+        request: MemberRequest,
+    },
     /// An officer is registered or updated.
     Officer(OfficerChange),
     /// A member's authorization limits are replaced.
     Limits { member: String, rules: Vec<Rule> },
     /// A voucher is posted.
-    Voucher { member: String, voucher: Box<VoucherRequest> },
+    Voucher {
+        member: String,
+        voucher: Box<VoucherRequest>,
+    },
     /// A voucher is reversed.
-    VoucherReversal { member: String, posting: Uuid, text: String },
+    VoucherReversal {
+        member: String,
+        posting: Uuid,
+        text: String,
+    },
     /// Currency is exchanged.
-    Exchange { from: AccountNumber, to: AccountNumber, amount: Money, text: String },
+    Exchange {
+        from: AccountNumber,
+        to: AccountNumber,
+        amount: Money,
+        text: String,
+    },
     /// A rate of exchange is announced.
-    ExchangeRate { name: String, rate: ExchangeRateRequest },
+    ExchangeRate {
+        name: String,
+        rate: ExchangeRateRequest,
+    },
     /// The open business day ends.
     CutOff { day: Date },
     /// The closing of the business day is delayed.
@@ -163,19 +243,50 @@ pub(crate) enum Task {
 
 impl Task {
     /// The task that corresponds to a posting instruction.
-    pub(crate) fn from_instruction(instruction: &PostingInstruction, value_day: Option<Date>) -> Self {
-        let (amount, text, details) =
-            (instruction.amount, instruction.text.clone(), instruction.details.clone());
+    pub(crate) fn from_instruction(
+        instruction: &PostingInstruction,
+        value_day: Option<Date>,
+    ) -> Self {
+        let (amount, text, details) = (
+            instruction.amount,
+            instruction.text.clone(),
+            instruction.details.clone(),
+        );
         match instruction.kind.clone() {
-            InstructionKind::Deposit { to } => Self::Deposit { to, amount, text, value_day },
-            InstructionKind::Withdrawal { from } => Self::Withdrawal { from, amount, text, value_day },
-            InstructionKind::Transfer { from, to, .. } => {
-                Self::Transfer { from, to, amount, text, value_day, details }
-            }
-            InstructionKind::LegacyTransfer { from, to } => {
-                Self::LegacyTransfer { from, to, amount, text, details }
-            }
-            InstructionKind::Payment { from, to } => Self::Payment { from, to, amount, text, details },
+            InstructionKind::Deposit { to } => Self::Deposit {
+                to,
+                amount,
+                text,
+                value_day,
+            },
+            InstructionKind::Withdrawal { from } => Self::Withdrawal {
+                from,
+                amount,
+                text,
+                value_day,
+            },
+            InstructionKind::Transfer { from, to, .. } => Self::Transfer {
+                from,
+                to,
+                amount,
+                text,
+                value_day,
+                details,
+            },
+            InstructionKind::LegacyTransfer { from, to } => Self::LegacyTransfer {
+                from,
+                to,
+                amount,
+                text,
+                details,
+            },
+            InstructionKind::Payment { from, to } => Self::Payment {
+                from,
+                to,
+                amount,
+                text,
+                details,
+            },
         }
     }
 
@@ -184,8 +295,12 @@ impl Task {
         match self {
             Self::Deposit { to: account, .. }
             | Self::Withdrawal { from: account, .. }
-            | Self::Loan(DisburseLoan { deposit: account, .. })
-            | Self::CreditLine(OpenCreditLine { origin: account, .. })
+            | Self::Loan(DisburseLoan {
+                deposit: account, ..
+            })
+            | Self::CreditLine(OpenCreditLine {
+                origin: account, ..
+            })
             | Self::Transfer { from: account, .. }
             | Self::LegacyTransfer { from: account, .. }
             | Self::Exchange { from: account, .. }
@@ -209,7 +324,9 @@ impl Task {
             | Self::RelationEnd { customer, .. }
             | Self::CustomerStep { customer, .. } => ("customer", customer.clone()),
             Self::Opening(opening) => ("customer", opening.customer.clone()),
-            Self::ProductVersion { code, .. } | Self::ProductLaunch { code, .. } => ("product", code.clone()),
+            Self::ProductVersion { code, .. } | Self::ProductLaunch { code, .. } => {
+                ("product", code.clone())
+            }
             Self::Rate { name, .. } | Self::ExchangeRate { name, .. } => ("rate", name.clone()),
             Self::Table { name, .. } => ("table", name.clone()),
             Self::Officer(change) => ("officer", format!("{}/{}", change.member, change.officer)),
@@ -316,29 +433,115 @@ impl Task {
             let details = details.clone();
             post(
                 tx,
-                PostingInstruction { details, ..PostingInstruction::new(key, kind, amount, text) },
+                PostingInstruction {
+                    details,
+                    ..PostingInstruction::new(key, kind, amount, text)
+                },
                 value_day,
             )
         };
         match self {
-            &Self::Deposit { to, amount, ref text, value_day } => {
-                post(InstructionKind::Deposit { to }, amount, text, value_day, &None).await
+            &Self::Deposit {
+                to,
+                amount,
+                ref text,
+                value_day,
+            } => {
+                post(
+                    InstructionKind::Deposit { to },
+                    amount,
+                    text,
+                    value_day,
+                    &None,
+                )
+                .await
             }
-            &Self::Withdrawal { from, amount, ref text, value_day } => {
-                post(InstructionKind::Withdrawal { from }, amount, text, value_day, &None).await
+            &Self::Withdrawal {
+                from,
+                amount,
+                ref text,
+                value_day,
+            } => {
+                post(
+                    InstructionKind::Withdrawal { from },
+                    amount,
+                    text,
+                    value_day,
+                    &None,
+                )
+                .await
             }
-            &Self::Transfer { from, to, amount, ref text, value_day, ref details } => {
-                post(InstructionKind::transfer(unit, from, to), amount, text, value_day, details).await
+            &Self::Transfer {
+                from,
+                to,
+                amount,
+                ref text,
+                value_day,
+                ref details,
+            } => {
+                post(
+                    InstructionKind::transfer(unit, from, to),
+                    amount,
+                    text,
+                    value_day,
+                    details,
+                )
+                .await
             }
-            &Self::LegacyTransfer { from, ref to, amount, ref text, ref details } => {
-                post(InstructionKind::LegacyTransfer { from, to: to.clone() }, amount, text, None, details)
-                    .await
+            &Self::LegacyTransfer {
+                from,
+                ref to,
+                amount,
+                ref text,
+                ref details,
+            } => {
+                post(
+                    InstructionKind::LegacyTransfer {
+                        from,
+                        to: to.clone(),
+                    },
+                    amount,
+                    text,
+                    None,
+                    details,
+                )
+                .await
             }
-            &Self::Payment { from, ref to, amount, ref text, ref details } => {
-                post(InstructionKind::Payment { from, to: to.clone() }, amount, text, None, details).await
+            &Self::Payment {
+                from,
+                ref to,
+                amount,
+                ref text,
+                ref details,
+            } => {
+                post(
+                    InstructionKind::Payment {
+                        from,
+                        to: to.clone(),
+                    },
+                    amount,
+                    text,
+                    None,
+                    details,
+                )
+                .await
             }
-            &Self::TimeDeposit { from, ref product, amount, months, renews } => {
-                OpenTimeDeposit { from, product, amount, months, renews }.run(tx).await
+            &Self::TimeDeposit {
+                from,
+                ref product,
+                amount,
+                months,
+                renews,
+            } => {
+                OpenTimeDeposit {
+                    from,
+                    product,
+                    amount,
+                    months,
+                    renews,
+                }
+                .run(tx)
+                .await
             }
             &Self::TimeDepositWithdrawal { account, amount } => {
                 WithdrawTimeDeposit { account, amount }.run(tx).await
@@ -346,72 +549,259 @@ impl Task {
             &Self::Notice { account, notice } => SetNotice { account, notice }.run(tx).await,
             &Self::Draw { account, amount } => DrawCredit { account, amount }.run(tx).await,
             &Self::Repayment { loan, amount } => RepayLoan { loan, amount }.run(tx).await,
-            &Self::EarlyRepayment { loan, principal } => PrepayLoan { loan, principal }.run(tx).await,
-            Self::Customer { customer, name, member } => {
-                PutCustomer { customer, name, member: member.as_deref() }.run(tx).await
+            &Self::EarlyRepayment { loan, principal } => {
+                PrepayLoan { loan, principal }.run(tx).await
             }
-            &Self::Reversal { account, posting, ref text } => {
-                ReversePosting { account, posting, text, key, principal, unit }.run(tx).await
+            Self::Customer {
+                customer,
+                name,
+                member,
+            } => {
+                PutCustomer {
+                    customer,
+                    name,
+                    member: member.as_deref(),
+                }
+                .run(tx)
+                .await
             }
-            Self::Block { account, scope, reason, note, amount, until } => {
+            &Self::Reversal {
+                account,
+                posting,
+                ref text,
+            } => {
+                ReversePosting {
+                    account,
+                    posting,
+                    text,
+                    key,
+                    principal,
+                    unit,
+                }
+                .run(tx)
+                .await
+            }
+            Self::Block {
+                account,
+                scope,
+                reason,
+                note,
+                amount,
+                until,
+            } => {
                 let (account, scope, reason) = (*account, *scope, *reason);
-                PlaceBlock { account, scope, reason, note, amount: *amount, until: *until, officer }
-                    .run(tx)
-                    .await
+                PlaceBlock {
+                    account,
+                    scope,
+                    reason,
+                    note,
+                    amount: *amount,
+                    until: *until,
+                    officer,
+                }
+                .run(tx)
+                .await
             }
-            Self::Lift { account, block, reason } => {
-                LiftBlock { account: *account, block: *block, reason: *reason, officer }.run(tx).await
+            Self::Lift {
+                account,
+                block,
+                reason,
+            } => {
+                LiftBlock {
+                    account: *account,
+                    block: *block,
+                    reason: *reason,
+                    officer,
+                }
+                .run(tx)
+                .await
             }
-            Self::AccountStep { account, step: LifecycleTransition::Close, to, text } => {
-                CloseAccount { account: *account, to: *to, text, key }.run(tx).await
+            Self::AccountStep {
+                account,
+                step: LifecycleTransition::Close,
+                to,
+                text,
+            } => {
+                CloseAccount {
+                    account: *account,
+                    to: *to,
+                    text,
+                    key,
+                }
+                .run(tx)
+                .await
             }
             Self::AccountStep { account, step, .. } => {
-                ChangeAccountState { account: *account, step: *step }.run(tx).await
+                ChangeAccountState {
+                    account: *account,
+                    step: *step,
+                }
+                .run(tx)
+                .await
             }
             Self::Opening(opening) => opening.run(tx).await,
             Self::Loan(loan) => loan.run(tx).await,
             Self::CreditLine(credit) => credit.run(tx).await,
             Self::WriteOff { loan } => WriteOffLoan(*loan).run(tx).await,
-            Self::Suspense { account, amount, text } => {
-                PlaceInSuspense { account: *account, amount: *amount, text, key }.run(tx).await
+            Self::Suspense {
+                account,
+                amount,
+                text,
+            } => {
+                PlaceInSuspense {
+                    account: *account,
+                    amount: *amount,
+                    text,
+                    key,
+                }
+                .run(tx)
+                .await
             }
-            Self::SuspenseRelease { account, item, to, text } => {
-                ReleaseSuspense { account: *account, item: *item, to: *to, text, key }.run(tx).await
+            Self::SuspenseRelease {
+                account,
+                item,
+                to,
+                text,
+            } => {
+                ReleaseSuspense {
+                    account: *account,
+                    item: *item,
+                    to: *to,
+                    text,
+                    key,
+                }
+                .run(tx)
+                .await
             }
-            Self::Document { customer, request: shown } => {
-                AddIdentityDocument { customer, request: shown, context }.run(tx).await
+            Self::Document {
+                customer,
+                request: shown,
+            } => {
+                AddIdentityDocument {
+                    customer,
+                    request: shown,
+                    context,
+                }
+                .run(tx)
+                .await
             }
             Self::Relation { customer, relation } => {
-                AddRelation { customer, request: relation }.run(tx).await
+                AddRelation {
+                    customer,
+                    request: relation,
+                }
+                .run(tx)
+                .await
             }
-            Self::RelationEnd { customer, relation, until } => {
-                EndRelation { customer, relation: *relation, until: *until }.run(tx).await
+            Self::RelationEnd {
+                customer,
+                relation,
+                until,
+            } => {
+                EndRelation {
+                    customer,
+                    relation: *relation,
+                    until: *until,
+                }
+                .run(tx)
+                .await
             }
             Self::CustomerStep { customer, step } => {
-                ChangeCustomerState { customer, step: *step }.run(tx).await
+                ChangeCustomerState {
+                    customer,
+                    step: *step,
+                }
+                .run(tx)
+                .await
             }
             Self::ProductVersion { code, product } => {
-                AddVersion { code, product, peers: peers() }.run(tx).await
+                AddVersion {
+                    code,
+                    product,
+                    peers: peers(),
+                }
+                .run(tx)
+                .await
             }
             Self::ProductLaunch { code, launch } => {
-                AddLaunch { code, request: launch, peers: peers() }.run(tx).await
+                AddLaunch {
+                    code,
+                    request: launch,
+                    peers: peers(),
+                }
+                .run(tx)
+                .await
             }
-            Self::Rate { name, rate } => AnnounceRate { name, request: rate, peers: peers() }.run(tx).await,
+            Self::Rate { name, rate } => {
+                AnnounceRate {
+                    name,
+                    request: rate,
+                    peers: peers(),
+                }
+                .run(tx)
+                .await
+            }
             Self::Table { name, table } => {
-                AnnounceTable { name, request: table, peers: peers() }.run(tx).await
+                AnnounceTable {
+                    name,
+                    request: table,
+                    peers: peers(),
+                }
+                .run(tx)
+                .await
             }
-            Self::Member { member, request } => register_member(tx, member, request, &peers()).await,
+            Self::Member { member, request } => {
+                register_member(tx, member, request, &peers()).await
+            }
             Self::Officer(change) => change.apply(tx, &peers()).await,
             Self::Limits { member, rules } => staff::set_limits(tx, member, rules, &peers()).await,
-            Self::Voucher { member, voucher } => PostVoucher { member, voucher, key }.run(tx).await,
-            Self::VoucherReversal { member, posting, text } => {
-                ReverseVoucher { member, posting: *posting, text, key }.run(tx).await
+            Self::Voucher { member, voucher } => {
+                PostVoucher {
+                    member,
+                    voucher,
+                    key,
+                }
+                .run(tx)
+                .await
             }
-            Self::Exchange { from, to, amount, text } => {
-                ExchangeCurrency { from: *from, to: *to, amount: *amount, text, key }.run(tx).await
+            Self::VoucherReversal {
+                member,
+                posting,
+                text,
+            } => {
+                ReverseVoucher {
+                    member,
+                    posting: *posting,
+                    text,
+                    key,
+                }
+                .run(tx)
+                .await
+            }
+            Self::Exchange {
+                from,
+                to,
+                amount,
+                text,
+            } => {
+                ExchangeCurrency {
+                    from: *from,
+                    to: *to,
+                    amount: *amount,
+                    text,
+                    key,
+                }
+                .run(tx)
+                .await
             }
             Self::ExchangeRate { name, rate } => {
-                AnnounceExchangeRate { name, request: rate, peers: peers() }.run(tx).await
+                AnnounceExchangeRate {
+                    name,
+                    request: rate,
+                    peers: peers(),
+                }
+                .run(tx)
+                .await
             }
             Self::CutOff { day } => TakeCutOff { day: *day }.run(tx).await,
             Self::ClosingHold { seconds } => ClosingHold { seconds: *seconds }.run(tx).await,
@@ -424,7 +814,12 @@ async fn post(
     instruction: PostingInstruction,
     value_day: Option<Date>,
 ) -> Result<StoredResponse, Failure> {
-    UnbatchedInstruction { instruction: &instruction, value_day }.run(tx).await
+    UnbatchedInstruction {
+        instruction: &instruction,
+        value_day,
+    }
+    .run(tx)
+    .await
 }
 
 #[cfg(test)]
@@ -440,12 +835,31 @@ mod tests {
         let amount = Money::new(1, Currency::CNY);
         let text = String::from("for Li");
         let tasks = [
-            Task::Deposit { to: account, amount, text: text.clone(), value_day: None },
-            Task::Lift { account, block: 1, reason: BlockReason::Authority },
-            Task::AccountStep { account, step: LifecycleTransition::Close, to: Some(account), text },
+            Task::Deposit {
+                to: account,
+                amount,
+                text: text.clone(),
+                value_day: None,
+            },
+            Task::Lift {
+                account,
+                block: 1,
+                reason: BlockReason::Authority,
+            },
+            Task::AccountStep {
+                account,
+                step: LifecycleTransition::Close,
+                to: Some(account),
+                text,
+            },
             Task::WriteOff { loan: account },
-            Task::Limits { member: "0001".into(), rules: Vec::new() },
-            Task::CutOff { day: Date::constant(2026, 3, 20) },
+            Task::Limits {
+                member: "0001".into(),
+                rules: Vec::new(),
+            },
+            Task::CutOff {
+                day: Date::constant(2026, 3, 20),
+            },
         ];
         for task in tasks {
             let written = serde_json::to_value(&task).unwrap();

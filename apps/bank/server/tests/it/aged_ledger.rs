@@ -72,9 +72,18 @@ async fn cost_after(days: i32, plan_cache_mode: &str) -> Cost {
     unit.postgres.restart().await;
 
     let admin = unit.postgres.admin().await;
-    admin.batch_execute(&HISTORY.replace("$DAYS", &days.to_string())).await.unwrap();
-    admin.batch_execute("VACUUM FULL business_day").await.unwrap();
-    admin.batch_execute("VACUUM ANALYZE entries, postings, closed_days, turnovers").await.unwrap();
+    admin
+        .batch_execute(&HISTORY.replace("$DAYS", &days.to_string()))
+        .await
+        .unwrap();
+    admin
+        .batch_execute("VACUUM FULL business_day")
+        .await
+        .unwrap();
+    admin
+        .batch_execute("VACUUM ANALYZE entries, postings, closed_days, turnovers")
+        .await
+        .unwrap();
     unit.bank.start().await;
 
     let today = open_day(&world).await;
@@ -83,13 +92,25 @@ async fn cost_after(days: i32, plan_cache_mode: &str) -> Cost {
     read_history(&world, &accounts[2], today - days.days()).await;
 
     let rows = admin.query(BUFFERS, &[]).await.unwrap();
-    Cost { locks: locks(&admin).await, buffers: rows.iter().map(|row| (row.get(0), row.get(1))).collect() }
+    Cost {
+        locks: locks(&admin).await,
+        buffers: rows.iter().map(|row| (row.get(0), row.get(1))).collect(),
+    }
 }
 
 async fn run_day(world: &World, accounts: &[String], day: Date) {
     let path = format!("/v1/accounts/{}", accounts[0]);
-    let posting = world.transfer(&fresh_key(), &accounts[0], &accounts[1], 1).await.text("posting");
-    let reversal = world.post(&format!("{path}/postings/{posting}/reversal"), &fresh_key(), json!({})).await;
+    let posting = world
+        .transfer(&fresh_key(), &accounts[0], &accounts[1], 1)
+        .await
+        .text("posting");
+    let reversal = world
+        .post(
+            &format!("{path}/postings/{posting}/reversal"),
+            &fresh_key(),
+            json!({}),
+        )
+        .await;
     assert_eq!(reversal.status, 201, "{reversal:?}");
 
     cut_off(world, day).await;
@@ -104,33 +125,72 @@ async fn run_day(world: &World, accounts: &[String], day: Date) {
         &format!("statement?from={day}&to={day}"),
         &format!("balance?value_day={day}"),
     ] {
-        assert_eq!(world.get(&format!("{path}/{query}")).await.status, 200, "{query}");
+        assert_eq!(
+            world.get(&format!("{path}/{query}")).await.status,
+            200,
+            "{query}"
+        );
     }
 }
 
 /// Reads the oldest days, each of which added 1 to the balance.
 async fn read_history(world: &World, account: &str, first: Date) {
-    let get = async |query: &str| world.get(&format!("/v1/accounts/{account}/{query}")).await.body;
+    let get = async |query: &str| {
+        world
+            .get(&format!("/v1/accounts/{account}/{query}"))
+            .await
+            .body
+    };
     let third = first + 2.days();
 
-    for query in
-        [format!("booking_day={third}"), format!("value_day={third}"), format!("at={third}T09:00:00Z")]
-    {
-        assert_eq!(get(&format!("balance?{query}")).await["balance"]["minor"], 3, "{query}");
+    for query in [
+        format!("booking_day={third}"),
+        format!("value_day={third}"),
+        format!("at={third}T09:00:00Z"),
+    ] {
+        assert_eq!(
+            get(&format!("balance?{query}")).await["balance"]["minor"],
+            3,
+            "{query}"
+        );
     }
-    assert_eq!(get("entries?before=1046").await["entries"].as_array().unwrap().len(), 3);
-    assert_eq!(get(&format!("trial-balance?day={third}")).await["balanced"], true);
+    assert_eq!(
+        get("entries?before=1046").await["entries"]
+            .as_array()
+            .unwrap()
+            .len(),
+        3
+    );
+    assert_eq!(
+        get(&format!("trial-balance?day={third}")).await["balanced"],
+        true
+    );
 }
 
 /// The locks of a transaction that reads every table, which no query can exceed.
 async fn locks(admin: &Client) -> i64 {
     admin.batch_execute("BEGIN").await.unwrap();
-    for table in
-        admin.query("SELECT tablename FROM pg_tables WHERE schemaname = 'public'", &[]).await.unwrap()
+    for table in admin
+        .query(
+            "SELECT tablename FROM pg_tables WHERE schemaname = 'public'",
+            &[],
+        )
+        .await
+        .unwrap()
     {
-        admin.batch_execute(&format!("SELECT FROM {} LIMIT 1", table.get::<_, &str>(0))).await.unwrap();
+        admin
+            .batch_execute(&format!("SELECT FROM {} LIMIT 1", table.get::<_, &str>(0)))
+            .await
+            .unwrap();
     }
-    admin.query_one("SELECT count(*) FROM pg_locks WHERE pid = pg_backend_pid()", &[]).await.unwrap().get(0)
+    admin
+        .query_one(
+            "SELECT count(*) FROM pg_locks WHERE pid = pg_backend_pid()",
+            &[],
+        )
+        .await
+        .unwrap()
+        .get(0)
 }
 
 #[tokio::test]
@@ -138,12 +198,21 @@ async fn ten_years_cost_as_much_as_two_months() {
     for mode in ["force_custom_plan", "force_generic_plan"] {
         let (young, old) = tokio::join!(cost_after(60, mode), cost_after(3_653, mode));
         assert_eq!(old.locks, young.locks);
-        assert!(old.buffers.keys().filter(|sql| sql.contains("entries")).count() >= 15);
+        assert!(
+            old.buffers
+                .keys()
+                .filter(|sql| sql.contains("entries"))
+                .count()
+                >= 15
+        );
 
         let grown = old.buffers.iter().filter_map(|(sql, after)| {
             // A background job may not have had its turn in both runs.
             let before = young.buffers.get(sql)?;
-            println!("{before} -> {after}: {:.100}", sql.trim().replace('\n', " "));
+            println!(
+                "{before} -> {after}: {:.100}",
+                sql.trim().replace('\n', " ")
+            );
             (*after > before * GROWTH_MAX + BUFFERS_IGNORED)
                 .then(|| format!("{before} -> {after} buffers: {sql}"))
         });
@@ -170,5 +239,12 @@ async fn latest_entries_match_a_sort_when_days_overlap() {
         WHERE ARRAY(SELECT entry FROM latest_entries('cash', day, below, size))
             <> ARRAY(SELECT entry FROM entries WHERE booking_day <= day AND entry < below ORDER BY entry DESC LIMIT size)";
     admin.batch_execute("SET jit = off").await.unwrap();
-    assert_eq!(admin.query_one(differences, &[]).await.unwrap().get::<_, i64>(0), 0);
+    assert_eq!(
+        admin
+            .query_one(differences, &[])
+            .await
+            .unwrap()
+            .get::<_, i64>(0),
+        0
+    );
 }

@@ -13,11 +13,16 @@ fn item(key: &str, from: &str, to: &str, minor: i64) -> Value {
 
 /// Status and, if it is a problem, the code of each outcome.
 fn briefs(response: &ApiResponse) -> Vec<(u64, String)> {
-    let outcomes = response.body["outcomes"].as_array().unwrap_or_else(|| panic!("{response:?}"));
+    let outcomes = response.body["outcomes"]
+        .as_array()
+        .unwrap_or_else(|| panic!("{response:?}"));
     let brief = |outcome: &Value| {
         (
             outcome["status"].as_u64().unwrap(),
-            outcome["problem"]["code"].as_str().unwrap_or_default().to_owned(),
+            outcome["problem"]["code"]
+                .as_str()
+                .unwrap_or_default()
+                .to_owned(),
         )
     };
     outcomes.iter().map(brief).collect()
@@ -25,14 +30,19 @@ fn briefs(response: &ApiResponse) -> Vec<(u64, String)> {
 
 async fn bulk(world: &World, account: &str, transfers: &[Value]) -> ApiResponse {
     let path = format!("/v1/accounts/{account}/bulk-transfers");
-    world.post(&path, &fresh_key(), json!({"transfers": transfers})).await
+    world
+        .post(&path, &fresh_key(), json!({"transfers": transfers}))
+        .await
 }
 
 #[tokio::test]
 async fn bulk_transfers_have_individual_outcomes() {
     let world = World::new(2).await;
-    let (a, b, c) =
-        (world.account(0, 100, 0).await, world.account(0, 10, 0).await, world.account(0, 0, 0).await);
+    let (a, b, c) = (
+        world.account(0, 100, 0).await,
+        world.account(0, 10, 0).await,
+        world.account(0, 0, 0).await,
+    );
     let elsewhere = world.account(1, 50, 0).await;
     let missing = world.gateway.missing_account_of("unit-1");
     let transfers = vec![
@@ -69,31 +79,55 @@ async fn bulk_transfers_have_individual_outcomes() {
     ];
     let first = bulk(&world, &a, &transfers).await;
     let seen = briefs(&first);
-    let seen: Vec<_> = seen.iter().map(|(status, code)| (*status, code.as_str())).collect();
+    let seen: Vec<_> = seen
+        .iter()
+        .map(|(status, code)| (*status, code.as_str()))
+        .collect();
     assert_eq!(seen, expected);
-    assert_eq!((world.balance(&a).await, world.balance(&b).await, world.balance(&c).await), (34, 0, 71));
+    assert_eq!(
+        (
+            world.balance(&a).await,
+            world.balance(&b).await,
+            world.balance(&c).await
+        ),
+        (34, 0, 71)
+    );
 
     // Resending the batch replays every outcome.
     let retry = bulk(&world, &a, &transfers).await;
     assert_eq!(briefs(&retry), briefs(&first));
     for (index, (first, retry)) in outcomes(&first).iter().zip(outcomes(&retry)).enumerate() {
         assert_eq!(first["receipt"], retry["receipt"], "{index}");
-        let decided = !matches!(expected[index].1, "idempotency.key_reused" | "account.other_unit")
-            && !(9..13).contains(&index);
+        let decided = !matches!(
+            expected[index].1,
+            "idempotency.key_reused" | "account.other_unit"
+        ) && !(9..13).contains(&index);
         assert_eq!(retry["replayed"].as_bool(), Some(decided), "{index}");
     }
     assert_eq!(world.balance(&a).await, 34);
     // A single request with the same key is the same transfer.
     let single = world.transfer("one", &a, &b, 60).await;
-    assert!(single.replayed && single.body == first.body["outcomes"][0]["receipt"], "{single:?}");
+    assert!(
+        single.replayed && single.body == first.body["outcomes"][0]["receipt"],
+        "{single:?}"
+    );
     // A posting's key cannot be reused on another endpoint.
     let path = format!("/v1/customers/{}", world.gateway.customer_of("unit-1"));
-    let other = world.gateway.call("PUT", &path, Some("one"), Some(r#"{"name": "x"}"#.into())).await;
+    let other = world
+        .gateway
+        .call("PUT", &path, Some("one"), Some(r#"{"name": "x"}"#.into()))
+        .await;
     assert_eq!(other.brief(), (422, "idempotency.key_reused"));
 
-    for bad in [json!([]), json!([1]), json!(vec![item("k", &a, &b, 1); 5_001])] {
+    for bad in [
+        json!([]),
+        json!([1]),
+        json!(vec![item("k", &a, &b, 1); 5_001]),
+    ] {
         let path = format!("/v1/accounts/{a}/bulk-transfers");
-        let rejected = world.post(&path, &fresh_key(), json!({"transfers": bad})).await;
+        let rejected = world
+            .post(&path, &fresh_key(), json!({"transfers": bad}))
+            .await;
         assert_eq!(rejected.brief(), (400, "request.invalid"));
     }
     wait_for("what went to the other unit arrives", || async {
@@ -119,7 +153,10 @@ async fn accepts_5000_transfers() {
         .map(|n| json!({"key": format!("salary-{n}"), "to": payees[n % 5], "amount": amount(1), "text": "salary"}))
         .collect();
     let paid = bulk(&world, &payer, &salaries).await;
-    let succeeded = briefs(&paid).iter().filter(|(status, _)| *status == 201).count();
+    let succeeded = briefs(&paid)
+        .iter()
+        .filter(|(status, _)| *status == 201)
+        .count();
     assert_eq!(succeeded, 4_990, "all but the last ten");
     assert_eq!(world.balance(&payer).await, 0);
     invariants::audit(&world).await;
@@ -133,7 +170,8 @@ async fn balance_updates_are_hot() {
     let numbers = unit.bank.seed(400).await;
     let admin = unit.postgres.admin().await;
     let updates = async || -> (i64, i64) {
-        let sql = "SELECT n_tup_upd, n_tup_hot_upd FROM pg_stat_user_tables WHERE relname = 'accounts'";
+        let sql =
+            "SELECT n_tup_upd, n_tup_hot_upd FROM pg_stat_user_tables WHERE relname = 'accounts'";
         let row = admin.query_one(sql, &[]).await.unwrap();
         (row.get(0), row.get(1))
     };
@@ -156,13 +194,19 @@ async fn balance_updates_are_hot() {
         (now - seeded >= all).then_some((now - seeded, in_place_now - in_place))
     })
     .await;
-    assert!(stayed * 100 >= changed * 99, "{stayed} of {changed} updates needed no index");
+    assert!(
+        stayed * 100 >= changed * 99,
+        "{stayed} of {changed} updates needed no index"
+    );
 }
 
 #[tokio::test]
 async fn isolates_failures_within_batch() {
     let world = World::new(1).await;
-    let (a, b) = (world.account(0, 1_000, 0).await, world.account(0, 0, 0).await);
+    let (a, b) = (
+        world.account(0, 1_000, 0).await,
+        world.account(0, 0, 0).await,
+    );
     let held = world.account(0, 1_000, 0).await;
     let admin = world.units[0].postgres.admin().await;
     // Simulate a bug that only a database constraint catches.
@@ -170,29 +214,58 @@ async fn isolates_failures_within_batch() {
         .batch_execute("ALTER TABLE postings ADD CONSTRAINT poison CHECK (amount_minor <> 13)")
         .await
         .unwrap();
-    let transfers: Vec<Value> = (0..40).map(|n| item(&format!("p{n}"), &a, &b, 1 + n)).collect();
+    let transfers: Vec<Value> = (0..40)
+        .map(|n| item(&format!("p{n}"), &a, &b, 1 + n))
+        .collect();
     let response = bulk(&world, &a, &transfers).await;
     for (n, (status, code)) in briefs(&response).into_iter().enumerate() {
-        let expected = if n == 12 { (500, "internal") } else { (201, "") };
+        let expected = if n == 12 {
+            (500, "internal")
+        } else {
+            (201, "")
+        };
         assert_eq!((status, code.as_str()), expected, "{n}");
     }
     // An account locked by a long transaction.
     admin.batch_execute("BEGIN").await.unwrap();
-    admin.query("SELECT FROM accounts WHERE account = $1 FOR UPDATE", &[&held]).await.unwrap();
-    let transfers = [item("h1", &a, &b, 1), item("h2", &held, &b, 1), item("h3", &b, &a, 1)];
+    admin
+        .query(
+            "SELECT FROM accounts WHERE account = $1 FOR UPDATE",
+            &[&held],
+        )
+        .await
+        .unwrap();
+    let transfers = [
+        item("h1", &a, &b, 1),
+        item("h2", &held, &b, 1),
+        item("h3", &b, &a, 1),
+    ];
     let response = bulk(&world, &a, &transfers).await;
     assert_eq!(
         briefs(&response),
-        [(201, String::new()), (503, "unit.overloaded".to_owned()), (201, String::new())]
+        [
+            (201, String::new()),
+            (503, "unit.overloaded".to_owned()),
+            (201, String::new())
+        ]
     );
     admin.batch_execute("COMMIT").await.unwrap();
     let response = bulk(&world, &a, &transfers).await;
-    assert_eq!(briefs(&response), [201, 201, 201].map(|status| (status, String::new())));
+    assert_eq!(
+        briefs(&response),
+        [201, 201, 201].map(|status| (status, String::new()))
+    );
     invariants::audit(&world).await;
 }
 
 /// Sends directly to an instance, with gateway headers.
-async fn send(http: &reqwest::Client, bank: &Bank, key: &str, from: &str, to: &str) -> (u16, bool, Value) {
+async fn send(
+    http: &reqwest::Client,
+    bank: &Bank,
+    key: &str,
+    from: &str,
+    to: &str,
+) -> (u16, bool, Value) {
     let url = format!("https://{}/v1/accounts/{from}/transfers", bank.address());
     let request = http
         .post(url)
@@ -200,9 +273,18 @@ async fn send(http: &reqwest::Client, bank: &Bank, key: &str, from: &str, to: &s
         .header("dujiang-unit", "unit-1")
         .header("dujiang-epoch", 1);
     let body = json!({"to": to, "amount": amount(1)});
-    let response = request.header("idempotency-key", key).json(&body).send().await.unwrap();
+    let response = request
+        .header("idempotency-key", key)
+        .json(&body)
+        .send()
+        .await
+        .unwrap();
     let replayed = response.headers().contains_key("idempotency-replayed");
-    (response.status().as_u16(), replayed, response.json().await.unwrap())
+    (
+        response.status().as_u16(),
+        replayed,
+        response.json().await.unwrap(),
+    )
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -210,13 +292,21 @@ async fn idempotent_across_instances() {
     let world = World::new(1).await;
     let (a, b) = (world.account(0, 30, 0).await, world.account(0, 0, 0).await);
     let unit = &world.units[0];
-    let mut second =
-        Bank::new(world.dir.path(), "unit-1", "0-16383", &world.gateway.mesh(), unit.postgres.port());
+    let mut second = Bank::new(
+        world.dir.path(),
+        "unit-1",
+        "0-16383",
+        &world.gateway.mesh(),
+        unit.postgres.port(),
+    );
     second.start().await;
     let http = dujiang_sdk::testing::gateway_client();
     // Send 50 transfers four times each, across both instances; funds cover 30.
     let sent = (0..200).map(|n| {
-        let (key, bank) = (format!("k{}", n % 50), if n / 50 % 2 == 0 { &unit.bank } else { &second });
+        let (key, bank) = (
+            format!("k{}", n % 50),
+            if n / 50 % 2 == 0 { &unit.bank } else { &second },
+        );
         let (http, a, b) = (&http, &a, &b);
         async move { (key.clone(), send(http, bank, &key, a, b).await) }
     });
@@ -226,9 +316,17 @@ async fn idempotent_across_instances() {
     }
     let mut succeeded = 0;
     for (key, responses) in &by_key {
-        let firsts = responses.iter().filter(|(_, replayed, _)| !replayed).count();
+        let firsts = responses
+            .iter()
+            .filter(|(_, replayed, _)| !replayed)
+            .count();
         assert_eq!(firsts, 1, "{key}: {responses:?}");
-        assert!(responses.iter().all(|response| response.2 == responses[0].2), "{key}: {responses:?}");
+        assert!(
+            responses
+                .iter()
+                .all(|response| response.2 == responses[0].2),
+            "{key}: {responses:?}"
+        );
         succeeded += usize::from(responses[0].0 == 201);
     }
     assert_eq!((by_key.len(), succeeded), (50, 30));
@@ -254,7 +352,12 @@ async fn exactly_once_despite_terminated_sessions() {
         }
     };
     let orders: Vec<(String, usize)> = (0..300).map(|n| (format!("o{n}"), n)).collect();
-    let order = |n: usize| (accounts[n % 6].as_str(), accounts[(n + 1 + n / 6 % 4) % 6].as_str());
+    let order = |n: usize| {
+        (
+            accounts[n % 6].as_str(),
+            accounts[(n + 1 + n / 6 % 4) % 6].as_str(),
+        )
+    };
     let all = join_all(orders.iter().map(|(key, n)| {
         let (from, to) = order(*n);
         world.transfer_once(key, from, to, 1)
@@ -263,11 +366,17 @@ async fn exactly_once_despite_terminated_sessions() {
     // Acknowledged outcomes are stable; retries resolve the others.
     for ((key, n), response) in orders.iter().zip(&responses) {
         let (from, to) = order(*n);
-        assert!([201, 429, 503, 504].contains(&response.status), "{response:?}");
+        assert!(
+            [201, 429, 503, 504].contains(&response.status),
+            "{response:?}"
+        );
         let last = world.transfer(key, from, to, 1).await;
         assert_eq!(last.status, 201);
         if response.status == 201 {
-            assert!(last.replayed && last.body == response.body, "{key}: {response:?} {last:?}");
+            assert!(
+                last.replayed && last.body == response.body,
+                "{key}: {response:?} {last:?}"
+            );
         }
     }
     let audit = invariants::audit(&world).await;
@@ -285,16 +394,23 @@ async fn batch_responses_wait_for_durability() {
     let admin = world.units[0].postgres.admin().await;
     let caller = world.gateway.caller();
     // A replayed success, a replayed rejection, a new success and a new rejection.
-    let requests =
-        [("done", &a, &b, 10), ("rejected", &b, &a, 1_000), ("new", &a, &b, 1), ("no", &a, &b, 500)];
+    let requests = [
+        ("done", &a, &b, 10),
+        ("rejected", &b, &a, 1_000),
+        ("new", &a, &b, 1),
+        ("no", &a, &b, 500),
+    ];
     let path = |from: &str| format!("/v1/accounts/{from}/transfers");
     let sent = requests.map(|(key, from, to, minor)| {
         let body = json!({"to": to, "amount": amount(minor)}).to_string();
         let (caller, path) = (caller.clone(), path(from));
         async move { caller.call("POST", &path, Some(key), Some(body)).await }
     });
-    let waiting = "SELECT FROM pg_stat_activity WHERE usename = 'app' AND wait_event = 'SyncRep' LIMIT 1";
-    let mut sent = std::pin::pin!(futures_util::future::select_all(sent.into_iter().map(Box::pin)));
+    let waiting =
+        "SELECT FROM pg_stat_activity WHERE usename = 'app' AND wait_event = 'SyncRep' LIMIT 1";
+    let mut sent = std::pin::pin!(futures_util::future::select_all(
+        sent.into_iter().map(Box::pin)
+    ));
     tokio::select! {
         response = &mut sent => panic!("acknowledged while no standby holds it: {:?}", response.0),
         () = wait_for("the commit waits", || async {
@@ -307,11 +423,21 @@ async fn batch_responses_wait_for_durability() {
     responses.extend(join_all(rest).await);
     // Retry to resolve any requests that timed out.
     for (key, from, to, minor) in requests {
-        let expected = if matches!(key, "rejected" | "no") { 422 } else { 201 };
-        assert_eq!(world.transfer(key, from, to, minor).await.status, expected, "{key}");
+        let expected = if matches!(key, "rejected" | "no") {
+            422
+        } else {
+            201
+        };
+        assert_eq!(
+            world.transfer(key, from, to, minor).await.status,
+            expected,
+            "{key}"
+        );
     }
     assert!(
-        responses.iter().all(|response| [201, 422, 503, 504].contains(&response.status)),
+        responses
+            .iter()
+            .all(|response| [201, 422, 503, 504].contains(&response.status)),
         "{responses:?}"
     );
     let standby = world.units[0].postgres.standby_admin().await;

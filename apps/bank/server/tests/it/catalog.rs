@@ -12,7 +12,9 @@ use crate::support::{World, amount, fresh_key, wait_for};
 /// Returns a product code owned by the given one of two units.
 fn code_of(unit: usize) -> String {
     let mut codes = (0..).map(|n| format!("personal-current.harvest-{n}"));
-    codes.find(|code| usize::from(slot_of(code.as_bytes()).get() >= 8_192) == unit).unwrap()
+    codes
+        .find(|code| usize::from(slot_of(code.as_bytes()).get() >= 8_192) == unit)
+        .unwrap()
 }
 
 fn product(rate: &str) -> Value {
@@ -22,8 +24,15 @@ fn product(rate: &str) -> Value {
 }
 
 async fn open_day(world: &World, unit: usize) -> Date {
-    let account = world.gateway.missing_account_of(&format!("unit-{}", unit + 1));
-    world.get(&format!("/v1/accounts/{account}/business-day")).await.text("open").parse().unwrap()
+    let account = world
+        .gateway
+        .missing_account_of(&format!("unit-{}", unit + 1));
+    world
+        .get(&format!("/v1/accounts/{account}/business-day"))
+        .await
+        .text("open")
+        .parse()
+        .unwrap()
 }
 
 #[tokio::test]
@@ -36,16 +45,28 @@ async fn publishes_product_to_all_units() {
     let code = code_of(0);
     // Republishing reaches units that were unknown at the time of the change.
     let path = format!("/v1/products/{code}");
-    let first = world.post(&format!("{path}/versions"), &fresh_key(), product("0.5%")).await;
+    let first = world
+        .post(&format!("{path}/versions"), &fresh_key(), product("0.5%"))
+        .await;
     assert_eq!(first.status, 201, "{first:?}");
     wait_for("both units are known", || async {
-        let sent = world.post(&format!("{path}/publication"), &fresh_key(), json!({})).await;
+        let sent = world
+            .post(&format!("{path}/publication"), &fresh_key(), json!({}))
+            .await;
         (sent.body == json!({"items": 1, "units": 1})).then_some(())
     })
     .await;
     let today = open_day(&world, 0).await;
-    let add = async |body: Value| world.post(&format!("{path}/versions"), &fresh_key(), body).await;
-    let launch = async |body: Value| world.post(&format!("{path}/launches"), &fresh_key(), body).await;
+    let add = async |body: Value| {
+        world
+            .post(&format!("{path}/versions"), &fresh_key(), body)
+            .await
+    };
+    let launch = async |body: Value| {
+        world
+            .post(&format!("{path}/launches"), &fresh_key(), body)
+            .await
+    };
     let nothing = format!("/v1/products/{code}-not");
     assert_eq!(world.get(&nothing).await.status, 404);
 
@@ -53,38 +74,66 @@ async fn publishes_product_to_all_units() {
     invalid["kind"]["interest"]["settlement"] = json!({"quarterly": {"day": 32}});
     let rejected = add(invalid).await;
     assert_eq!(rejected.brief(), (422, "product.invalid"));
-    assert!(rejected.text("detail").contains("kind.interest.settlement"), "{rejected:?}");
+    assert!(
+        rejected.text("detail").contains("kind.interest.settlement"),
+        "{rejected:?}"
+    );
     let key = fresh_key();
     for replayed in [false, true] {
-        let added = world.post(&format!("{path}/versions"), &key, product("0.55%")).await;
-        assert_eq!((added.status, &added.body["number"], added.replayed), (201, &json!(2), replayed));
+        let added = world
+            .post(&format!("{path}/versions"), &key, product("0.55%"))
+            .await;
+        assert_eq!(
+            (added.status, &added.body["number"], added.replayed),
+            (201, &json!(2), replayed)
+        );
     }
     assert_eq!(
         open(&world, 1, &code).await.brief(),
         (422, "product.not_offered"),
         "product is not launched yet"
     );
-    assert_eq!(launch(json!({"version": 4, "from": today})).await.brief(), (422, "product.invalid"));
-    assert_eq!(launch(json!({"version": 1, "from": today})).await.status, 201);
+    assert_eq!(
+        launch(json!({"version": 4, "from": today})).await.brief(),
+        (422, "product.invalid")
+    );
+    assert_eq!(
+        launch(json!({"version": 1, "from": today})).await.status,
+        201
+    );
     let opened = wait_for("it is sold in the other unit", || async {
         let response = open(&world, 1, &code).await;
         (response.status == 201).then_some(response)
     })
     .await;
-    assert_eq!((opened.text("product"), &opened.body["product_version"]), (code.clone(), &json!(1)));
+    assert_eq!(
+        (opened.text("product"), &opened.body["product_version"]),
+        (code.clone(), &json!(1))
+    );
 
     // A new version cannot take effect before tomorrow.
     assert_eq!(add(product("0.6%")).await.status, 201);
-    assert_eq!(launch(json!({"version": 3, "from": today})).await.brief(), (422, "product.invalid"));
+    assert_eq!(
+        launch(json!({"version": 3, "from": today})).await.brief(),
+        (422, "product.invalid")
+    );
     let tomorrow = today + 1.day();
     assert_eq!(
-        launch(json!({"version": 3, "from": tomorrow, "audience": {"members": ["0001"]}})).await.status,
+        launch(json!({"version": 3, "from": tomorrow, "audience": {"members": ["0001"]}}))
+            .await
+            .status,
         201
     );
-    assert_eq!(open(&world, 0, &code).await.body["product_version"], json!(1));
+    assert_eq!(
+        open(&world, 0, &code).await.body["product_version"],
+        json!(1)
+    );
     let line = world.get(&path).await;
     assert_eq!(
-        (line.body["versions"].as_array().unwrap().len(), line.body["launches"].as_array().unwrap().len()),
+        (
+            line.body["versions"].as_array().unwrap().len(),
+            line.body["launches"].as_array().unwrap().len()
+        ),
         (3, 2)
     );
     let admin = world.units[1].postgres.admin().await;
@@ -95,7 +144,13 @@ async fn publishes_product_to_all_units() {
     })
     .await;
     for table in ["product_versions", "product_launches", "announced_rates"] {
-        assert!(admin.batch_execute(&format!("DELETE FROM {table}")).await.is_err(), "{table}");
+        assert!(
+            admin
+                .batch_execute(&format!("DELETE FROM {table}"))
+                .await
+                .is_err(),
+            "{table}"
+        );
     }
 }
 
@@ -107,13 +162,31 @@ async fn launch_requires_published_rate() {
     let mut document = product("0.5%");
     document["kind"]["interest"]["rate"] = json!({"single": {"posted": {"name": "harvest"}}});
     let path = "/v1/products/company-current.harvest";
-    assert_eq!(world.post(&format!("{path}/versions"), &fresh_key(), document).await.status, 201);
+    assert_eq!(
+        world
+            .post(&format!("{path}/versions"), &fresh_key(), document)
+            .await
+            .status,
+        201
+    );
     let launch = async || {
-        world.post(&format!("{path}/launches"), &fresh_key(), json!({"version": 1, "from": today})).await
+        world
+            .post(
+                &format!("{path}/launches"),
+                &fresh_key(),
+                json!({"version": 1, "from": today}),
+            )
+            .await
     };
     assert_eq!(launch().await.brief(), (422, "rate.unknown"));
     let publish = async |from: Date, rate: &str| {
-        world.post("/v1/rates/harvest", &fresh_key(), json!({"from": from, "rate": rate})).await
+        world
+            .post(
+                "/v1/rates/harvest",
+                &fresh_key(),
+                json!({"from": from, "rate": rate}),
+            )
+            .await
     };
     assert_eq!(
         publish(today - 1.day(), "0.4%").await.brief(),
@@ -121,23 +194,49 @@ async fn launch_requires_published_rate() {
         "that day may be computed"
     );
     assert_eq!(publish(today, "0.4%").await.status, 201);
-    assert_eq!(publish(today, "0.5%").await.brief(), (422, "rate.unknown"), "it is announced already");
+    assert_eq!(
+        publish(today, "0.5%").await.brief(),
+        (422, "rate.unknown"),
+        "it is announced already"
+    );
     assert_eq!(publish(today + 1.day(), "0.5%").await.status, 201);
-    assert_eq!(world.get("/v1/rates/harvest").await.body[1]["rate"], json!("0.5%"));
+    assert_eq!(
+        world.get("/v1/rates/harvest").await.body[1]["rate"],
+        json!("0.5%")
+    );
     // An existing rate may already have been applied today, so it can only change from tomorrow.
     for (from, status) in [(today, 422), (today + 1.day(), 201)] {
         let rate = json!({"from": from, "rate": "0.4%"});
-        assert_eq!(world.post("/v1/rates/current", &fresh_key(), rate).await.status, status, "{from}");
+        assert_eq!(
+            world
+                .post("/v1/rates/current", &fresh_key(), rate)
+                .await
+                .status,
+            status,
+            "{from}"
+        );
     }
     assert_eq!(launch().await.status, 201);
-    let unknown = world.post("/v1/products/nothing.harvest/versions", &fresh_key(), product("0.5%")).await;
-    assert_eq!(unknown.brief(), (422, "product.invalid"), "no class of the general ledger");
+    let unknown = world
+        .post(
+            "/v1/products/nothing.harvest/versions",
+            &fresh_key(),
+            product("0.5%"),
+        )
+        .await;
+    assert_eq!(
+        unknown.brief(),
+        (422, "product.invalid"),
+        "no class of the general ledger"
+    );
 }
 
 /// Returns a rate name owned by the first of two units.
 fn rate_of_first() -> String {
     let mut names = (0..).map(|n| format!("harvest_{n}"));
-    names.find(|name| slot_of(name.as_bytes()).get() < 8_192).unwrap()
+    names
+        .find(|name| slot_of(name.as_bytes()).get() < 8_192)
+        .unwrap()
 }
 
 /// Registers the second unit with the first and republishes the rate.
@@ -153,7 +252,9 @@ async fn republish(world: &World, rate: &str) {
 
 async fn publish_rate(world: &World, name: &str, from: Date, rate: &str) {
     let body = json!({"from": from, "rate": rate});
-    let published = world.post(&format!("/v1/rates/{name}"), &fresh_key(), body).await;
+    let published = world
+        .post(&format!("/v1/rates/{name}"), &fresh_key(), body)
+        .await;
     assert_eq!(published.status, 201, "{published:?}");
 }
 
@@ -166,8 +267,13 @@ async fn rate_count(admin: &Client, rate: &str) -> i64 {
 /// Waits for all outbox messages to complete and returns their outcomes.
 async fn outbox_outcomes(admin: &Client) -> Vec<String> {
     wait_for("all messages are settled", || async {
-        let rows = admin.query("SELECT outcome::text FROM dujiang_outbox", &[]).await.unwrap();
-        rows.iter().map(|row| row.get::<_, Option<String>>(0)).collect::<Option<Vec<_>>>()
+        let rows = admin
+            .query("SELECT outcome::text FROM dujiang_outbox", &[])
+            .await
+            .unwrap();
+        rows.iter()
+            .map(|row| row.get::<_, Option<String>>(0))
+            .collect::<Option<Vec<_>>>()
     })
     .await
 }
@@ -178,35 +284,56 @@ async fn rates_converge_despite_reordering() {
     world.account(0, 0, 0).await;
     world.account(1, 0, 0).await;
     let (rate, today) = (rate_of_first(), open_day(&world, 0).await);
-    let [local, remote] = [world.units[0].postgres.admin().await, world.units[1].postgres.admin().await];
+    let [local, remote] = [
+        world.units[0].postgres.admin().await,
+        world.units[1].postgres.admin().await,
+    ];
     publish_rate(&world, &rate, today, "1%").await;
     republish(&world, &rate).await;
     outbox_outcomes(&local).await;
     assert_eq!(rate_count(&remote, &rate).await, 1);
 
-    world.gateway.set_faults(Faults { lose_message: 100, ..Faults::default() });
+    world.gateway.set_faults(Faults {
+        lose_message: 100,
+        ..Faults::default()
+    });
     publish_rate(&world, &rate, today + 1.day(), "2%").await;
     // Delay this message so that the next one overtakes it.
     let aside = "
         CREATE TABLE aside AS SELECT * FROM dujiang_outbox WHERE state = 'pending';
         DELETE FROM dujiang_outbox WHERE state = 'pending'";
     local.batch_execute(aside).await.unwrap();
-    assert_eq!(local.query("SELECT FROM aside", &[]).await.unwrap().len(), 1);
+    assert_eq!(
+        local.query("SELECT FROM aside", &[]).await.unwrap().len(),
+        1
+    );
     publish_rate(&world, &rate, today + 2.days(), "3%").await;
     world.gateway.set_faults(Faults::default());
-    wait_for("the last one is there", || async { (rate_count(&remote, &rate).await == 3).then_some(()) })
-        .await;
-    local.batch_execute("INSERT INTO dujiang_outbox SELECT * FROM aside").await.unwrap();
+    wait_for("the last one is there", || async {
+        (rate_count(&remote, &rate).await == 3).then_some(())
+    })
+    .await;
+    local
+        .batch_execute("INSERT INTO dujiang_outbox SELECT * FROM aside")
+        .await
+        .unwrap();
     let responses = outbox_outcomes(&local).await;
     assert!(
-        responses.len() == 3 && responses.iter().all(|response| response.contains("applied")),
+        responses.len() == 3
+            && responses
+                .iter()
+                .all(|response| response.contains("applied")),
         "{responses:?}"
     );
     let sql = "SELECT first_day, rate, received_on FROM announced_rates WHERE name = $1 ORDER BY first_day";
-    let [local, remote] =
-        [local.query(sql, &[&rate]).await.unwrap(), remote.query(sql, &[&rate]).await.unwrap()];
+    let [local, remote] = [
+        local.query(sql, &[&rate]).await.unwrap(),
+        remote.query(sql, &[&rate]).await.unwrap(),
+    ];
     let all = |rows: &[Row]| {
-        rows.iter().map(|row| (row.get(0), row.get(1), row.get(2))).collect::<Vec<(Date, String, Date)>>()
+        rows.iter()
+            .map(|row| (row.get(0), row.get(1), row.get(2)))
+            .collect::<Vec<(Date, String, Date)>>()
     };
     assert_eq!(all(&local), all(&remote));
     let rates: Vec<String> = all(&remote).into_iter().map(|(_, rate, _)| rate).collect();
@@ -222,23 +349,45 @@ async fn publishes_future_dated_tables() {
     let path = "/v1/rates/loan-risk/table";
     world.units[0].bank.add_remote_unit("unit-2", 8192);
     wait_for("the other unit is known", || async {
-        let sent = world.post(&format!("{path}/publication"), &fresh_key(), json!({})).await;
+        let sent = world
+            .post(&format!("{path}/publication"), &fresh_key(), json!({}))
+            .await;
         (sent.body == json!({"items": 1, "units": 1})).then_some(())
     })
     .await;
     let (today, first) = (open_day(&world, 0).await, world.get(path).await);
-    assert_eq!(first.body.as_array().map(Vec::len), Some(1), "what holds from the beginning: {first:?}");
+    assert_eq!(
+        first.body.as_array().map(Vec::len),
+        Some(1),
+        "what holds from the beginning: {first:?}"
+    );
     let mut table = first.body[0]["table"].clone();
     table["provisions"]["normal"] = json!("1.5%");
     let publish = async |from: Date, table: &Value| {
-        world.post(path, &fresh_key(), json!({"from": from, "table": table})).await
+        world
+            .post(path, &fresh_key(), json!({"from": from, "table": table}))
+            .await
     };
-    assert_eq!(publish(today, &table).await.brief(), (409, "operation.rejected"), "that day has begun");
+    assert_eq!(
+        publish(today, &table).await.brief(),
+        (409, "operation.rejected"),
+        "that day has begun"
+    );
     assert_eq!(publish(today + 2.days(), &table).await.status, 201);
-    assert_eq!(publish(today + 2.days(), &table).await.brief(), (409, "operation.rejected"), "it is there");
+    assert_eq!(
+        publish(today + 2.days(), &table).await.brief(),
+        (409, "operation.rejected"),
+        "it is there"
+    );
     table["provisions"]["loss"] = json!("40%");
-    assert_eq!(publish(today + 3.days(), &table).await.brief(), (400, "request.invalid"));
-    assert_eq!(world.get("/v1/rates/festivals/table").await.brief(), (404, "resource.not_found"));
+    assert_eq!(
+        publish(today + 3.days(), &table).await.brief(),
+        (400, "request.invalid")
+    );
+    assert_eq!(
+        world.get("/v1/rates/festivals/table").await.brief(),
+        (404, "resource.not_found")
+    );
 
     let remote = world.units[1].postgres.admin().await;
     wait_for("the other unit has it", || async {
@@ -247,7 +396,12 @@ async fn publishes_future_dated_tables() {
         (row.get::<_, &str>(0) == "1.5%").then_some(())
     })
     .await;
-    assert!(remote.batch_execute("DELETE FROM announced_tables").await.is_err());
+    assert!(
+        remote
+            .batch_execute("DELETE FROM announced_tables")
+            .await
+            .is_err()
+    );
 }
 
 #[tokio::test]
@@ -261,25 +415,47 @@ async fn new_unit_receives_current_and_future_rates() {
     }
     let late = world.units[1].postgres.admin().await;
     let later = async |days: i32| {
-        late.execute("UPDATE business_day SET day = day + $1::integer", &[&days]).await.unwrap();
+        late.execute("UPDATE business_day SET day = day + $1::integer", &[&days])
+            .await
+            .unwrap();
     };
     later(5).await;
     republish(&world, &rate).await;
 
     // New deposits use the rate effective on that unit's business day.
     let mut codes = (0..).map(|n| format!("personal-term.harvest-{n}"));
-    let code = codes.find(|code| slot_of(code.as_bytes()).get() < 8_192).unwrap();
+    let code = codes
+        .find(|code| slot_of(code.as_bytes()).get() < 8_192)
+        .unwrap();
     let path = format!("/v1/products/{code}");
     let document = json!({"name": "Harvest", "currency": "CNY", "kind": {"type": "fixed_term", "months": [3],
         "rates": [{"from_months": 1, "rate": {"posted": {"name": rate}}}], "current_rate": {"fixed": "0.2%"},
         "count": "whole_months", "renews": false, "partial_withdrawal": false}});
-    assert_eq!(world.post(&format!("{path}/versions"), &fresh_key(), document).await.status, 201);
+    assert_eq!(
+        world
+            .post(&format!("{path}/versions"), &fresh_key(), document)
+            .await
+            .status,
+        201
+    );
     let launch = json!({"version": 1, "from": today});
-    assert_eq!(world.post(&format!("{path}/launches"), &fresh_key(), launch).await.status, 201);
+    assert_eq!(
+        world
+            .post(&format!("{path}/launches"), &fresh_key(), launch)
+            .await
+            .status,
+        201
+    );
     let paid = async || {
         wait_for("it is sold there", || async {
             let body = json!({"product": code, "amount": amount(1_000), "months": 3});
-            let opened = world.post(&format!("/v1/accounts/{saver}/time-deposits"), &fresh_key(), body).await;
+            let opened = world
+                .post(
+                    &format!("/v1/accounts/{saver}/time-deposits"),
+                    &fresh_key(),
+                    body,
+                )
+                .await;
             (opened.status == 201).then(|| opened.body["term"]["rate"].as_str().unwrap().to_owned())
         })
         .await
@@ -292,7 +468,10 @@ async fn new_unit_receives_current_and_future_rates() {
     // A rate that arrives late applies from the next day, because the old one may have been used today.
     later(2).await;
     publish_rate(&world, &rate, today + 10.days(), "5%").await;
-    wait_for("it is known there", || async { (rate_count(&late, &rate).await == 5).then_some(()) }).await;
+    wait_for("it is known there", || async {
+        (rate_count(&late, &rate).await == 5).then_some(())
+    })
+    .await;
     assert_eq!(paid().await, "4%");
     later(1).await;
     assert_eq!(paid().await, "5%");
@@ -304,9 +483,18 @@ async fn open(world: &World, unit: usize, code: &str) -> crate::support::ApiResp
     let path = format!("/v1/customers/{customer}");
     let body = json!({"name": "Li Bing"}).to_string();
     wait_for("customer opened", || async {
-        let response = world.gateway.call("PUT", &path, Some(&fresh_key()), Some(body.clone())).await;
+        let response = world
+            .gateway
+            .call("PUT", &path, Some(&fresh_key()), Some(body.clone()))
+            .await;
         (response.status == 201).then_some(())
     })
     .await;
-    world.post(&format!("{path}/accounts"), &fresh_key(), json!({"currency": "CNY", "product": code})).await
+    world
+        .post(
+            &format!("{path}/accounts"),
+            &fresh_key(),
+            json!({"currency": "CNY", "product": code}),
+        )
+        .await
 }

@@ -9,16 +9,26 @@ use crate::support::{World, amount, fresh_key, invariants, wait_for};
 
 const OTHER: &str = "102651000015";
 
-async fn pay(world: &World, key: &str, from: &str, to: &str, minor: i64) -> crate::support::ApiResponse {
-    let body =
-        json!({"bank": OTHER, "account": to, "name": "Er Lang", "amount": amount(minor), "text": "rent"});
-    world.post(&format!("/v1/accounts/{from}/payments"), key, body).await
+async fn pay(
+    world: &World,
+    key: &str,
+    from: &str,
+    to: &str,
+    minor: i64,
+) -> crate::support::ApiResponse {
+    let body = json!({"bank": OTHER, "account": to, "name": "Er Lang", "amount": amount(minor), "text": "rent"});
+    world
+        .post(&format!("/v1/accounts/{from}/payments"), key, body)
+        .await
 }
 
 #[tokio::test]
 async fn payments_complete_exactly_once() {
     let mut world = World::with_clearing().await;
-    let (a, b) = (world.account(0, 10_000, 0).await, world.account(0, 0, 0).await);
+    let (a, b) = (
+        world.account(0, 10_000, 0).await,
+        world.account(0, 0, 0).await,
+    );
     let missing = world.gateway.missing_account_of("unit-1");
     let key = fresh_key();
     let sent = pay(&world, &key, &a, "6222-0", 1_000).await;
@@ -47,30 +57,53 @@ async fn payments_complete_exactly_once() {
     for (posting, state) in &postings {
         world.await_state(&a, posting, state).await;
     }
-    let rejected = world.get(&format!("/v1/accounts/{a}/postings/{}", postings[1].0)).await;
+    let rejected = world
+        .get(&format!("/v1/accounts/{a}/postings/{}", postings[1].0))
+        .await;
     assert_eq!(rejected.text("reason"), "AC04");
-    wait_for("what was paid back is here", || async { (world.balance(&b).await == 100).then_some(()) }).await;
+    wait_for("what was paid back is here", || async {
+        (world.balance(&b).await == 100).then_some(())
+    })
+    .await;
     let retry = pay(&world, &key, &a, "6222-0", 1_000).await;
     assert!(retry.replayed && retry.body == sent.body);
-    assert_eq!(pay(&world, &key, &a, "6222-1", 1_000).await.brief(), (422, "idempotency.key_reused"));
+    assert_eq!(
+        pay(&world, &key, &a, "6222-1", 1_000).await.brief(),
+        (422, "idempotency.key_reused")
+    );
 
     // Debits of 1,000 and 6 × 100; one payment was returned.
     assert_eq!(world.balance(&a).await, 8_400);
     let audit = invariants::audit(&world).await;
-    assert_eq!((audit.clearing, audit.nostro), (100, 1_400), "in-flight amount and net settled amount");
-    assert_eq!(audit.count("payment_in", "completed"), 1, "sent twice, credited once");
+    assert_eq!(
+        (audit.clearing, audit.nostro),
+        (100, 1_400),
+        "in-flight amount and net settled amount"
+    );
+    assert_eq!(
+        audit.count("payment_in", "completed"),
+        1,
+        "sent twice, credited once"
+    );
     let entries = world.get(&format!("/v1/accounts/{b}/entries")).await;
     assert_eq!(entries.body["entries"][0]["kind"], "payment_in");
 
     // Reconcile with the clearing system's records.
     let admin = world.units[0].postgres.admin().await;
-    let day: Date = admin.query_one("SELECT day FROM business_day", &[]).await.unwrap().get(0);
+    let day: Date = admin
+        .query_one("SELECT day FROM business_day", &[])
+        .await
+        .unwrap()
+        .get(0);
     cut_off(&world, day).await;
     await_closed(&world, day).await;
     let input = audit_input::load(&admin).await;
     let report = dujiang_bank_auditor::audit(&input);
     assert!(report.is_clean(), "{:#?}", report.findings);
-    assert_eq!(report.coverage.payments, 9, "eight that left, and one that came");
+    assert_eq!(
+        report.coverage.payments, 9,
+        "eight that left, and one that came"
+    );
 }
 
 /// Batches two payments with the same end-to-end ID, then an unserializable payment with a valid one.
@@ -82,7 +115,9 @@ async fn batched_payments_fail_independently() {
     let unanswered = async || {
         let body = json!({"bank": OTHER, "account": "6222-9", "name": "Er Lang", "amount": amount(100),
             "end_to_end_id": "INV-1"});
-        let sent = world.post(&format!("/v1/accounts/{a}/payments"), &fresh_key(), body).await;
+        let sent = world
+            .post(&format!("/v1/accounts/{a}/payments"), &fresh_key(), body)
+            .await;
         assert_eq!(sent.status, 202, "{sent:?}");
         let posting: Uuid = sent.text("posting").parse().unwrap();
         wait_for("it was sent", || async {
@@ -98,7 +133,9 @@ async fn batched_payments_fail_independently() {
     let both = [unanswered().await, unanswered().await];
     admin.batch_execute(send_together).await.unwrap();
     for posting in both {
-        world.await_state(&a, &posting.to_string(), "completed").await;
+        world
+            .await_state(&a, &posting.to_string(), "completed")
+            .await;
     }
 
     let (nameless, other) = (unanswered().await, unanswered().await);
@@ -107,16 +144,27 @@ async fn batched_payments_fail_independently() {
     admin.batch_execute(send_together).await.unwrap();
     world.await_state(&a, &other.to_string(), "completed").await;
     wait_for("the error is logged", || async {
-        world.units[0].bank.log().contains("a payment cannot be written").then_some(())
+        world.units[0]
+            .bank
+            .log()
+            .contains("a payment cannot be written")
+            .then_some(())
     })
     .await;
-    assert_eq!(invariants::audit(&world).await.clearing, 100, "the nameless one stays where it is");
+    assert_eq!(
+        invariants::audit(&world).await.clearing,
+        100,
+        "the nameless one stays where it is"
+    );
 }
 
 #[tokio::test]
 async fn rejects_payments_without_clearing() {
     let world = World::new(1).await;
     let a = world.account(0, 100, 0).await;
-    assert_eq!(pay(&world, &fresh_key(), &a, "6222", 10).await.brief(), (409, "operation.rejected"));
+    assert_eq!(
+        pay(&world, &fresh_key(), &a, "6222", 10).await.brief(),
+        (409, "operation.rejected")
+    );
     assert_eq!(world.balance(&a).await, 100);
 }

@@ -5,17 +5,31 @@ use serde_json::json;
 use crate::support::{ApiResponse, World, amount, fresh_key, invariants, wait_for};
 
 /// Backends of the bank that wait for the sync set.
-const WAITING: &str = "SELECT pid FROM pg_stat_activity WHERE usename = 'app' AND wait_event = 'SyncRep'";
+const WAITING: &str =
+    "SELECT pid FROM pg_stat_activity WHERE usename = 'app' AND wait_event = 'SyncRep'";
 
 /// Interrupts the synchronous replication wait and returns the client's response.
-async fn interrupt_commit(world: &World, key: &str, from: &str, to: &str, how: &str) -> ApiResponse {
+async fn interrupt_commit(
+    world: &World,
+    key: &str,
+    from: &str,
+    to: &str,
+    how: &str,
+) -> ApiResponse {
     let admin = world.units[0].postgres.admin().await;
     let cut = async {
         let pid: i32 = wait_for("the commit waits", || async {
-            admin.query_opt(&format!("{WAITING} LIMIT 1"), &[]).await.unwrap().map(|row| row.get(0))
+            admin
+                .query_opt(&format!("{WAITING} LIMIT 1"), &[])
+                .await
+                .unwrap()
+                .map(|row| row.get(0))
         })
         .await;
-        admin.query(&format!("SELECT {how}($1)"), &[&pid]).await.unwrap();
+        admin
+            .query(&format!("SELECT {how}($1)"), &[&pid])
+            .await
+            .unwrap();
     };
     let (response, ()) = tokio::join!(world.transfer_once(key, from, to, 10), cut);
     response
@@ -50,10 +64,22 @@ async fn check_local_commit_unacknowledged(how: &str) {
     world.units[0].postgres.start_standby().await;
     // If the retry timed out, the next one returns the outcome.
     let response = retry.await;
-    let response = if response.status == 504 { world.transfer(&key, &a, &b, 10).await } else { response };
-    assert_eq!((response.status, response.replayed), (201, true), "{response:?}");
+    let response = if response.status == 504 {
+        world.transfer(&key, &a, &b, 10).await
+    } else {
+        response
+    };
+    assert_eq!(
+        (response.status, response.replayed),
+        (201, true),
+        "{response:?}"
+    );
     let standby = world.units[0].postgres.standby_admin().await;
-    assert_eq!(standby.query(recorded, &[&key]).await.unwrap().len(), 1, "acknowledged, so it is there");
+    assert_eq!(
+        standby.query(recorded, &[&key]).await.unwrap().len(),
+        1,
+        "acknowledged, so it is there"
+    );
     assert_eq!(world.balance(&b).await, 10);
     invariants::audit(&world).await;
 }
@@ -71,14 +97,26 @@ async fn overridden_sync_set_blocks_acks() {
     world.units[0].postgres.stop_standby();
     let key = fresh_key();
     let (released, ()) = tokio::join!(world.transfer_once(&key, &a, &b, 10), async {
-        wait_for("the commit waits", || async { admin.query(WAITING, &[]).await.unwrap().pop() }).await;
-        admin.batch_execute("ALTER SYSTEM SET synchronous_standby_names = ''").await.unwrap();
-        admin.batch_execute("SELECT pg_reload_conf()").await.unwrap();
+        wait_for("the commit waits", || async {
+            admin.query(WAITING, &[]).await.unwrap().pop()
+        })
+        .await;
+        admin
+            .batch_execute("ALTER SYSTEM SET synchronous_standby_names = ''")
+            .await
+            .unwrap();
+        admin
+            .batch_execute("SELECT pg_reload_conf()")
+            .await
+            .unwrap();
     });
     // The commit that was waiting may have been the bank's background work; the transfer is then rejected.
     assert!([503, 504].contains(&released.status), "{released:?}");
     for key in [key, fresh_key()] {
-        assert_eq!(world.transfer_once(&key, &a, &b, 10).await.brief(), (503, "unit.unavailable"));
+        assert_eq!(
+            world.transfer_once(&key, &a, &b, 10).await.brief(),
+            (503, "unit.unavailable")
+        );
     }
 }
 
@@ -104,7 +142,10 @@ async fn missing_standby_blocks_acks() {
     assert!(!response.is_outcome(), "{response:?}");
     world.units[0].postgres.start_standby().await;
     assert_eq!(world.transfer(&key, &a, &b, 10).await.status, 201);
-    assert_eq!(world.transfer(&rejection, &b, &a, 99_999).await.brief(), (422, "account.insufficient_funds"));
+    assert_eq!(
+        world.transfer(&rejection, &b, &a, 99_999).await.brief(),
+        (422, "account.insufficient_funds")
+    );
     assert_eq!(world.balance(&b).await, 10);
     invariants::audit(&world).await;
 }
@@ -112,7 +153,10 @@ async fn missing_standby_blocks_acks() {
 #[tokio::test]
 async fn acknowledged_commits_survive_failover() {
     let mut world = World::durable().await;
-    let (a, b) = (world.account(0, 1000, 0).await, world.account(0, 0, 0).await);
+    let (a, b) = (
+        world.account(0, 1000, 0).await,
+        world.account(0, 0, 0).await,
+    );
     let mut acknowledged = Vec::new();
     for _ in 0..20 {
         let key = fresh_key();

@@ -24,5 +24,8 @@ async fn first_day_applies_only_once() {
     world.units[0].bank.stop().await;
     world.units[0].bank.first_day = Some("2025-11-01");
     world.units[0].bank.start().await;
-    assert_eq!(world.get(&path).await.body, json!({"open": "2025-12-21", "closed": "2025-12-20"}));
+    assert_eq!(
+        world.get(&path).await.body,
+        json!({"open": "2025-12-21", "closed": "2025-12-20"})
+    );
 }

@@ -14,7 +14,9 @@ use crate::support::{World, fresh_key, wait_for};
 
 pub(crate) async fn trial(world: &World, unit: &str, query: &str) -> Value {
     let any = world.gateway.missing_account_of(unit);
-    let response = world.get(&format!("/v1/accounts/{any}/trial-balance{query}")).await;
+    let response = world
+        .get(&format!("/v1/accounts/{any}/trial-balance{query}"))
+        .await;
     assert_eq!(response.status, 200, "{response:?}");
     response.body
 }
@@ -23,10 +25,14 @@ pub(crate) async fn trial(world: &World, unit: &str, query: &str) -> Value {
 pub(crate) fn balance(trial: &Value, entity: &str, code: &str) -> i64 {
     let (member, branch) = entity.split_once('/').unwrap();
     let ledgers = trial["ledgers"].as_array().unwrap().iter();
-    let local = ledgers
-        .filter(|ledgers| (&ledgers["member"], &ledgers["branch"]) == (&json!(member), &json!(branch)));
+    let local = ledgers.filter(|ledgers| {
+        (&ledgers["member"], &ledgers["branch"]) == (&json!(member), &json!(branch))
+    });
     let lines = local.flat_map(|ledgers| ledgers["lines"].as_array().unwrap());
-    lines.filter(|line| line["code"] == code).map(|line| line["balance_minor"].as_i64().unwrap()).sum()
+    lines
+        .filter(|line| line["code"] == code)
+        .map(|line| line["balance_minor"].as_i64().unwrap())
+        .sum()
 }
 
 /// Opens an account at another member, in the same unit as `account`.
@@ -42,24 +48,40 @@ async fn open_elsewhere(admin: &Client, account: &str) -> String {
 #[tokio::test]
 async fn balances_intraday_and_settles_members() {
     let world = World::new(2).await;
-    let (a, remote) = (world.account(0, 1_000, 0).await, world.account(1, 0, 0).await);
+    let (a, remote) = (
+        world.account(0, 1_000, 0).await,
+        world.account(1, 0, 0).await,
+    );
     let admin = world.units[0].postgres.admin().await;
     let b = open_elsewhere(&admin, &a).await;
     assert_eq!(world.transfer(&fresh_key(), &a, &b, 300).await.status, 201);
-    let sent = world.transfer(&fresh_key(), &a, &remote, 200).await.text("posting");
+    let sent = world
+        .transfer(&fresh_key(), &a, &remote, 200)
+        .await
+        .text("posting");
     world.await_state(&a, &sent, "completed").await;
 
-    let (local, there) = (trial(&world, "unit-1", "").await, trial(&world, "unit-2", "").await);
+    let (local, there) = (
+        trial(&world, "unit-1", "").await,
+        trial(&world, "unit-2", "").await,
+    );
     for trial in [&local, &there] {
         let ledgers = trial["ledgers"].as_array().unwrap();
         assert!(
-            trial["balanced"] == true && ledgers.iter().all(|ledgers| ledgers["difference_minor"] == 0),
+            trial["balanced"] == true
+                && ledgers
+                    .iter()
+                    .all(|ledgers| ledgers["difference_minor"] == 0),
             "{trial:#}"
         );
     }
     let assert_balances = |entities: &[(&str, &str, i64)], trial: &Value| {
         for (entity, code, expected) in entities {
-            assert_eq!(balance(trial, entity, code), *expected, "{entity} {code} {trial:#}");
+            assert_eq!(
+                balance(trial, entity, code),
+                *expected,
+                "{entity} {code} {trial:#}"
+            );
         }
     };
     assert_balances(
@@ -75,13 +97,19 @@ async fn balances_intraday_and_settles_members() {
         &local,
     );
     assert_balances(
-        &[("0000/0000", "300101", 200), ("0001/0001", "201101", -200), ("0001/0000", "300103", 200)],
+        &[
+            ("0000/0000", "300101", 200),
+            ("0001/0001", "201101", -200),
+            ("0001/0000", "300103", 200),
+        ],
         &there,
     );
 
     let day: Date = local["day"].as_str().unwrap().parse().unwrap();
     let any = world.gateway.missing_account_of("unit-1");
-    let rejected = world.get(&format!("/v1/accounts/{any}/trial-balance?day={day}")).await;
+    let rejected = world
+        .get(&format!("/v1/accounts/{any}/trial-balance?day={day}"))
+        .await;
     assert_eq!(rejected.brief(), (409, "day.rejected"), "it is not closed");
     cut_off(&world, day).await;
     await_closed(&world, day).await;
@@ -118,7 +146,10 @@ const BATCH_ENTRIES: i64 = 25;
 /// Sends concurrent transfers around a ring of accounts.
 async fn ring_transfers(world: &World, accounts: &[String]) {
     let transfers = (0..60).map(|n| async move {
-        let (from, to) = (&accounts[n % accounts.len()], &accounts[(n + 1) % accounts.len()]);
+        let (from, to) = (
+            &accounts[n % accounts.len()],
+            &accounts[(n + 1) % accounts.len()],
+        );
         assert_eq!(world.transfer(&fresh_key(), from, to, 1).await.status, 201);
     });
     join_all(transfers).await;
@@ -127,8 +158,11 @@ async fn ring_transfers(world: &World, accounts: &[String]) {
 /// Returns the trial balance after checking it against one computed without aggregates or cached GL keys.
 async fn verified_trial(world: &World, admin: &Client) -> Value {
     let aggregated = trial(world, "unit-1", "").await;
-    let watermark: i64 =
-        admin.query_one("SELECT aggregated_through FROM business_day", &[]).await.unwrap().get(0);
+    let watermark: i64 = admin
+        .query_one("SELECT aggregated_through FROM business_day", &[])
+        .await
+        .unwrap()
+        .get(0);
     let without = "BEGIN; UPDATE business_day SET aggregated_through = 0;
         CREATE TEMP TABLE saved AS TABLE gl_aggregates; DELETE FROM gl_aggregates;
         SET LOCAL session_replication_role = replica; UPDATE entries SET default_gl = NULL; COMMIT";
@@ -149,12 +183,16 @@ async fn aggregates_count_each_entry_once() {
     let unit = world.units[0].bank.unit().await;
     // Retry on database timeouts.
     let part = async || {
-        wait_for("it is tried", || async { aggregate_entries(&unit, BATCH_ENTRIES).await.ok() }).await
+        wait_for("it is tried", || async {
+            aggregate_entries(&unit, BATCH_ENTRIES).await.ok()
+        })
+        .await
     };
     let all = async || {
         wait_for("everything is aggregated", || async {
             while part().await {}
-            let rest = "SELECT (SELECT max(entry) FROM entries) - aggregated_through FROM business_day";
+            let rest =
+                "SELECT (SELECT max(entry) FROM entries) - aggregated_through FROM business_day";
             let rest: i64 = admin.query_one(rest, &[]).await.unwrap().get(0);
             (rest < BATCH_ENTRIES).then_some(())
         })
@@ -165,24 +203,46 @@ async fn aggregates_count_each_entry_once() {
         accounts.push(world.account(0, 1_000, 0).await);
     }
     accounts.push(open_elsewhere(&admin, &accounts[0]).await);
-    assert_eq!(world.transfer(&fresh_key(), &accounts[0], &accounts[3], 100).await.status, 201);
+    assert_eq!(
+        world
+            .transfer(&fresh_key(), &accounts[0], &accounts[3], 100)
+            .await
+            .status,
+        201
+    );
     let last = world.account(0, 0, 0).await;
 
     // A slow transaction commits after others with higher entry numbers.
     let slow = world.units[0].postgres.admin().await;
-    let cash = posting_sql(&last, &format!("(0, 'cash', -5, 'CNY', NULL), (1, '{last}', 5, 'CNY', 5)"));
+    let cash = posting_sql(
+        &last,
+        &format!("(0, 'cash', -5, 'CNY', NULL), (1, '{last}', 5, 'CNY', 5)"),
+    );
     slow.batch_execute(&format!("BEGIN; {cash}")).await.unwrap();
     ring_transfers(&world, &accounts).await;
     assert!(!part().await, "an entry is missing yet");
-    assert_eq!(balance(&verified_trial(&world, &admin).await, "0001/0001", "100101"), 3_000);
+    assert_eq!(
+        balance(&verified_trial(&world, &admin).await, "0001/0001", "100101"),
+        3_000
+    );
     slow.batch_execute("COMMIT").await.unwrap();
 
-    let day: Date = verified_trial(&world, &admin).await["day"].as_str().unwrap().parse().unwrap();
+    let day: Date = verified_trial(&world, &admin).await["day"]
+        .as_str()
+        .unwrap()
+        .parse()
+        .unwrap();
     tokio::join!(ring_transfers(&world, &accounts), async {
         for _ in 0..4 {
-            wait_for("a part is aggregated", || async { part().await.then_some(()) }).await;
+            wait_for("a part is aggregated", || async {
+                part().await.then_some(())
+            })
+            .await;
             let now = trial(&world, "unit-1", "").await;
-            assert_eq!((&now["balanced"], balance(&now, "0001/0001", "100101")), (&json!(true), 3_005));
+            assert_eq!(
+                (&now["balanced"], balance(&now, "0001/0001", "100101")),
+                (&json!(true), 3_005)
+            );
         }
     });
     all().await;
@@ -190,8 +250,12 @@ async fn aggregates_count_each_entry_once() {
 
     // The next day begins while this one is being closed.
     let hold_path = format!("/v1/accounts/{}/business-day/closing-hold", accounts[0]);
-    let hold =
-        async |seconds: u8| world.post(&hold_path, &fresh_key(), json!({"seconds": seconds})).await.status;
+    let hold = async |seconds: u8| {
+        world
+            .post(&hold_path, &fresh_key(), json!({"seconds": seconds}))
+            .await
+            .status
+    };
     assert_eq!(hold(61).await, 400);
     assert_eq!(hold(60).await, 201);
     cut_off(&world, day).await;
@@ -203,7 +267,10 @@ async fn aggregates_count_each_entry_once() {
     ring_transfers(&world, &accounts).await;
     all().await;
     let days = "SELECT count(DISTINCT day) FROM gl_aggregates";
-    assert_eq!(admin.query_one(days, &[]).await.unwrap().get::<_, i64>(0), 2);
+    assert_eq!(
+        admin.query_one(days, &[]).await.unwrap().get::<_, i64>(0),
+        2
+    );
     verified_trial(&world, &admin).await;
     assert_eq!(hold(0).await, 201);
     await_closed(&world, day).await;
@@ -229,11 +296,23 @@ async fn reports_cover_all_units() {
     })
     .await;
     assert_eq!(report["status"], "ok");
-    assert_eq!(world.get("/v1/reports/trial-balance?day=2999-01-01").await.brief(), (409, "day.rejected"));
+    assert_eq!(
+        world
+            .get("/v1/reports/trial-balance?day=2999-01-01")
+            .await
+            .brief(),
+        (409, "day.rejected")
+    );
 
     world.units[1].bank.kill();
     let report = world.get("/v1/reports/trial-balance").await.body;
-    assert_eq!((&report["status"], &report["tables"][0]), (&json!("unknown"), &Value::Null));
+    assert_eq!(
+        (&report["status"], &report["tables"][0]),
+        (&json!("unknown"), &Value::Null)
+    );
     let days = world.get("/v1/reports/business-days").await.body;
-    assert_eq!((&days["status"], &days["tables"][0]["rows"][1][0]), (&json!("unknown"), &json!("unit-2")));
+    assert_eq!(
+        (&days["status"], &days["tables"][0]["rows"][1][0]),
+        (&json!("unknown"), &json!("unit-2"))
+    );
 }

@@ -44,7 +44,8 @@ async fn deliver(world: &World, account: &str, message: &str) -> String {
 fn transaction_ids() -> [String; 2] {
     [0, 1].map(|half| {
         let mut ids = (0..100).map(|number| format!("T{number}"));
-        ids.find(|id| dujiang_routing::slot_of(id.as_bytes()).get() / 8_192 == half).unwrap()
+        ids.find(|id| dujiang_routing::slot_of(id.as_bytes()).get() / 8_192 == half)
+            .unwrap()
     })
 }
 
@@ -66,15 +67,28 @@ async fn rejects_other_payments_under_used_references() {
         (">0.01<", ">0.02<"),
         ("RF18539007547034", "rent"),
     ] {
-        assert_eq!(deliver(&world, &payee, &original.replace(old, new)).await, "AM05", "{new}");
+        assert_eq!(
+            deliver(&world, &payee, &original.replace(old, new)).await,
+            "AM05",
+            "{new}"
+        );
     }
     for (transaction, uetr) in [("T1", Some(1)), ("T1", None), ("T3", Some(1))] {
-        assert_eq!(deliver(&world, &remote, &payment(transaction, uetr, &remote)).await, "AM05");
+        assert_eq!(
+            deliver(&world, &remote, &payment(transaction, uetr, &remote)).await,
+            "AM05"
+        );
     }
 
     assert_eq!(deliver(&world, &payee, &original).await, "ACSC");
-    assert_eq!(deliver(&world, &payee, &payment("T1", None, &payee)).await, "ACSC");
-    assert_eq!((world.balance(&payee).await, world.balance(&remote).await), (1, 0));
+    assert_eq!(
+        deliver(&world, &payee, &payment("T1", None, &payee)).await,
+        "ACSC"
+    );
+    assert_eq!(
+        (world.balance(&payee).await, world.balance(&remote).await),
+        (1, 0)
+    );
 }
 
 #[tokio::test]
@@ -97,7 +111,10 @@ async fn recognizes_every_form_of_one_payment() {
 
     // Two banks can use the same `TxId`.
     let other = payment("T2", Some(2), &payee);
-    for message in [payment("T2", Some(3), &payee).replace("102651000015", "103651000016"), other] {
+    for message in [
+        payment("T2", Some(3), &payee).replace("102651000015", "103651000016"),
+        other,
+    ] {
         assert_eq!(deliver(&world, &payee, &message).await, "ACSC");
     }
     assert_eq!(world.balance(&payee).await, 3);
@@ -111,11 +128,17 @@ async fn credits_once_despite_races_crashes_and_lost_messages() {
     // Both sides crash between the claim and the credit.
     let [_, remote] = transaction_ids();
     let message = payment(&remote, None, &accounts[0]);
-    world.gateway.set_faults(Faults { lose_response: 100, ..Faults::default() });
+    world.gateway.set_faults(Faults {
+        lose_response: 100,
+        ..Faults::default()
+    });
     let admin = world.units[1].postgres.admin().await;
     wait_for("the claim", || async {
         assert_eq!(try_deliver(&world, &accounts[0], &message).await, None);
-        admin.query_opt("SELECT FROM payment_claims", &[]).await.unwrap()
+        admin
+            .query_opt("SELECT FROM payment_claims", &[])
+            .await
+            .unwrap()
     })
     .await;
     world.units[0].bank.kill();
@@ -123,8 +146,15 @@ async fn credits_once_despite_races_crashes_and_lost_messages() {
     world.units[0].bank.start().await;
     world.units[1].postgres.restart().await;
 
-    world.gateway.set_faults(Faults { lose_response: 15, lose_message: 15, duplicate: 20 });
-    assert_eq!(deliver(&world, &accounts[1], &payment(&remote, None, &accounts[1])).await, "AM05");
+    world.gateway.set_faults(Faults {
+        lose_response: 15,
+        lose_message: 15,
+        duplicate: 20,
+    });
+    assert_eq!(
+        deliver(&world, &accounts[1], &payment(&remote, None, &accounts[1])).await,
+        "AM05"
+    );
     assert_eq!(deliver(&world, &accounts[0], &message).await, "ACSC");
 
     for number in 0..10 {
@@ -133,7 +163,10 @@ async fn credits_once_despite_races_crashes_and_lost_messages() {
             deliver(&world, &accounts[unit], &message).await
         };
         let statuses = join_all([0, 0, 1, 1].map(&send)).await.join(" ");
-        assert!(["ACSC ACSC AM05 AM05", "AM05 AM05 ACSC ACSC"].contains(&statuses.as_str()), "{statuses}");
+        assert!(
+            ["ACSC ACSC AM05 AM05", "AM05 AM05 ACSC ACSC"].contains(&statuses.as_str()),
+            "{statuses}"
+        );
     }
     assert_eq!(invariants::audit(&world).await.customers, 11);
 }
@@ -149,7 +182,10 @@ async fn split_keeps_claims_and_outcomes_with_their_slots() {
     // Each claim ends up in another unit than its payment.
     let ids = transaction_ids();
     for (half, account) in &accounts {
-        assert_eq!(deliver(&world, account, &payment(&ids[1 - half], None, account)).await, "ACSC");
+        assert_eq!(
+            deliver(&world, account, &payment(&ids[1 - half], None, account)).await,
+            "ACSC"
+        );
     }
 
     let admin = world.units[0].postgres.admin().await;
@@ -162,13 +198,24 @@ async fn split_keeps_claims_and_outcomes_with_their_slots() {
             half == 1
         );
         admin.batch_execute(&prepare).await.unwrap();
-        while admin.query_one("SELECT clean_up_split()", &[]).await.unwrap().get(0) {}
+        while admin
+            .query_one("SELECT clean_up_split()", &[])
+            .await
+            .unwrap()
+            .get(0)
+        {}
 
-        let kept =
-            "SELECT reference, account, (SELECT count(*) FROM entries) FROM payment_claims, payment_outcomes";
+        let kept = "SELECT reference, account, (SELECT count(*) FROM entries) FROM payment_claims, payment_outcomes";
         let kept = admin.query_one(kept, &[]).await.unwrap();
-        assert_eq!((kept.get(0), kept.get(1)), (ids[half].as_str(), account.as_str()));
-        assert_eq!(kept.get::<_, i64>(2), [4, 2][half], "the old unit keeps all entries");
+        assert_eq!(
+            (kept.get(0), kept.get(1)),
+            (ids[half].as_str(), account.as_str())
+        );
+        assert_eq!(
+            kept.get::<_, i64>(2),
+            [4, 2][half],
+            "the old unit keeps all entries"
+        );
         admin.batch_execute("ROLLBACK").await.unwrap();
     }
 }
@@ -189,10 +236,21 @@ async fn credits_legacy_numbers_across_a_migration() {
     world.set_alias(CARD, &payee, "live").await;
     assert_eq!(deliver(&world, &remote, &salary).await, "PDNG");
     assert_eq!(deliver(&world, CARD, &salary).await, "ACSC");
-    assert_eq!(deliver(&world, &payee, &salary.replace(CARD, &payee)).await, "ACSC");
-    assert_eq!(deliver(&world, &payee, &early).await, "AM05", "a rejection is final");
+    assert_eq!(
+        deliver(&world, &payee, &salary.replace(CARD, &payee)).await,
+        "ACSC"
+    );
+    assert_eq!(
+        deliver(&world, &payee, &early).await,
+        "AM05",
+        "a rejection is final"
+    );
 
     world.set_alias(CARD, &payee, "returned").await;
-    assert_eq!(deliver(&world, &payee, &salary).await, "ACSC", "so is a credit");
+    assert_eq!(
+        deliver(&world, &payee, &salary).await,
+        "ACSC",
+        "so is a credit"
+    );
     assert_eq!(world.balance(&payee).await, 1);
 }

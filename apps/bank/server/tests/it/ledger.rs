@@ -24,19 +24,29 @@ async fn point_in_time_balance_excludes_later_postings() {
     let world = World::new(1).await;
     let (a, b) = (world.account(0, 100, 0).await, world.account(0, 0, 0).await);
     let admin = world.units[0].postgres.admin().await;
-    let moment =
-        async || -> Timestamp { admin.query_one("SELECT clock_timestamp()", &[]).await.unwrap().get(0) };
+    let moment = async || -> Timestamp {
+        admin
+            .query_one("SELECT clock_timestamp()", &[])
+            .await
+            .unwrap()
+            .get(0)
+    };
     // One transaction begins first and posts last.
     admin.batch_execute("BEGIN; SELECT now()").await.unwrap();
     let mut moments = vec![moment().await];
     assert_eq!(world.transfer(&fresh_key(), &a, &b, 10).await.status, 201);
     moments.push(moment().await);
     let rows = format!("(0, 'cash', -5, 'CNY', NULL), (1, '{a}', 5, 'CNY', 95)");
-    admin.batch_execute(&format!("{}; COMMIT", posting_sql(&a, &rows))).await.unwrap();
+    admin
+        .batch_execute(&format!("{}; COMMIT", posting_sql(&a, &rows)))
+        .await
+        .unwrap();
     moments.push(moment().await);
     let mut actual = Vec::new();
     for at in moments {
-        let response = world.get(&format!("/v1/accounts/{a}/balance?at={at}")).await;
+        let response = world
+            .get(&format!("/v1/accounts/{a}/balance?at={at}"))
+            .await;
         actual.push(response.body["balance"]["minor"].as_i64());
     }
     assert_eq!(actual, [Some(100), Some(90), Some(95)]);
@@ -46,10 +56,15 @@ async fn point_in_time_balance_excludes_later_postings() {
 async fn schema_enforces_double_entry() {
     let world = World::new(1).await;
     let (a, b) = (world.account(0, 100, 0).await, world.account(0, 0, 0).await);
-    let posting = world.transfer(&fresh_key(), &a, &b, 10).await.text("posting");
+    let posting = world
+        .transfer(&fresh_key(), &a, &b, 10)
+        .await
+        .text("posting");
     let admin = world.units[0].postgres.admin().await;
     let fresh = |rows: &str| posting_sql(&a, rows);
-    let valid = fresh(&format!("(0, 'cash', -5, 'CNY', NULL), (1, '{a}', 5, 'CNY', 95)"));
+    let valid = fresh(&format!(
+        "(0, 'cash', -5, 'CNY', NULL), (1, '{a}', 5, 'CNY', 95)"
+    ));
     admin.batch_execute(&valid).await.unwrap();
     let entries = "INSERT INTO entries (entry, posting, booking_day, account, amount_minor, currency, balance_after, value_day)";
     let day = "(SELECT day FROM business_day)";
@@ -115,12 +130,21 @@ async fn posts_on_open_day() {
         admin.query_one(sql, &[&key]).await.unwrap().get(0)
     };
     assert_eq!(booked("today").await, 0);
-    admin.batch_execute("UPDATE business_day SET day = day + 1").await.unwrap();
+    admin
+        .batch_execute("UPDATE business_day SET day = day + 1")
+        .await
+        .unwrap();
     assert_eq!(booked("tomorrow").await, 0);
-    admin.batch_execute("UPDATE business_day SET day = day + 400").await.unwrap();
+    admin
+        .batch_execute("UPDATE business_day SET day = day + 400")
+        .await
+        .unwrap();
     assert_eq!(booked("far-ahead").await, 0);
     let days = "SELECT count(DISTINCT booking_day) FROM entries";
-    assert_eq!(admin.query_one(days, &[]).await.unwrap().get::<_, i64>(0), 3);
+    assert_eq!(
+        admin.query_one(days, &[]).await.unwrap().get::<_, i64>(0),
+        3
+    );
     invariants::audit(&world).await;
 }
 
@@ -129,7 +153,10 @@ async fn cut_off_waits_for_in_flight_postings() {
     let world = World::durable().await;
     let (a, b) = (world.account(0, 100, 0).await, world.account(0, 0, 0).await);
     let admin = world.units[0].postgres.admin().await;
-    admin.batch_execute("BEGIN; SELECT booking_day()").await.unwrap();
+    admin
+        .batch_execute("BEGIN; SELECT booking_day()")
+        .await
+        .unwrap();
     let other = world.units[0].postgres.admin().await;
     let closing = other.batch_execute("UPDATE business_day SET day = day + 1");
     let mut closing = std::pin::pin!(closing);

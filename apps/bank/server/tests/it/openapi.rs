@@ -9,8 +9,7 @@ use serde_json::json;
 use crate::support::{World, fresh_key, tokens};
 
 /// Response checks: no 5xx, and status, media type and body match the document.
-const CHECKS: &str =
-    "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance";
+const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance";
 
 /// Path of a tool installed by `scripts/install-deps test`.
 fn tool(name: &str) -> PathBuf {
@@ -42,28 +41,67 @@ dictionaries.banks = {{ values = ["102651000015"] }}
 #[ignore = "full: API fuzzing with Schemathesis"]
 async fn conforms_under_fuzzing() {
     let world = World::with_clearing().await;
-    let accounts = vec![world.account(0, 1_000_000, 0).await, world.account(0, 0, -1_000).await];
-    let customer = world.get(&format!("/v1/accounts/{}", accounts[0])).await.text("customer");
-    assert_eq!(world.transfer(&fresh_key(), &accounts[0], &accounts[1], 1).await.status, 201);
+    let accounts = vec![
+        world.account(0, 1_000_000, 0).await,
+        world.account(0, 0, -1_000).await,
+    ];
+    let customer = world
+        .get(&format!("/v1/accounts/{}", accounts[0]))
+        .await
+        .text("customer");
+    assert_eq!(
+        world
+            .transfer(&fresh_key(), &accounts[0], &accounts[1], 1)
+            .await
+            .status,
+        201
+    );
     let file = world.dir.path().join("schemathesis.toml");
     std::fs::write(&file, settings(&accounts, &customer)).unwrap();
     let mut command = Command::new(tool("schemathesis"));
-    command.current_dir(world.dir.path()).arg("--config-file").arg(&file);
-    command.args(["run", &format!("{}/openapi.json", world.gateway.url()), "--url", &world.gateway.url()]);
-    command.args(["--phases", "examples,coverage,fuzzing", "--max-examples", "3", "--seed", "1"]);
-    command.args(["--header", &format!("Authorization: Bearer {}", *tokens::DEFAULT)]);
+    command
+        .current_dir(world.dir.path())
+        .arg("--config-file")
+        .arg(&file);
+    command.args([
+        "run",
+        &format!("{}/openapi.json", world.gateway.url()),
+        "--url",
+        &world.gateway.url(),
+    ]);
+    command.args([
+        "--phases",
+        "examples,coverage,fuzzing",
+        "--max-examples",
+        "3",
+        "--seed",
+        "1",
+    ]);
+    command.args([
+        "--header",
+        &format!("Authorization: Bearer {}", *tokens::DEFAULT),
+    ]);
     // One worker: Python 3.11 crashes when Schemathesis parses source from two threads.
     command.args(["--no-shrink", "--workers", "1", "--checks", CHECKS]);
     let run = tokio::task::spawn_blocking(move || command.output());
-    let run = run.await.unwrap().expect("schemathesis is installed by scripts/install-deps test");
+    let run = run
+        .await
+        .unwrap()
+        .expect("schemathesis is installed by scripts/install-deps test");
     let output = String::from_utf8_lossy(&run.stdout);
-    assert!(run.status.success() && output.contains("Test cases:"), "{output}");
+    assert!(
+        run.status.success() && output.contains("Test cases:"),
+        "{output}"
+    );
 }
 
 #[test]
 fn document_is_valid() {
     let document = json!(dujiang_bank::Bank::default().openapi());
-    assert_eq!(document["components"]["securitySchemes"]["bearer"]["scheme"], "bearer");
+    assert_eq!(
+        document["components"]["securitySchemes"]["bearer"]["scheme"],
+        "bearer"
+    );
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("openapi.json");
     std::fs::write(&file, document.to_string()).unwrap();

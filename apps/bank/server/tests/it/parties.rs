@@ -15,7 +15,13 @@ const CARDS: [(&str, &str); 3] = [
 ];
 
 async fn post(world: &World, customer: &str, action: &str, body: Value) -> ApiResponse {
-    world.post(&format!("/v1/customers/{customer}/{action}"), &fresh_key(), body).await
+    world
+        .post(
+            &format!("/v1/customers/{customer}/{action}"),
+            &fresh_key(),
+            body,
+        )
+        .await
 }
 
 async fn create_customer(world: &World, name: &str) -> String {
@@ -23,7 +29,10 @@ async fn create_customer(world: &World, name: &str) -> String {
     let body = json!({"name": name}).to_string();
     wait_for("a customer", || async {
         let path = format!("/v1/customers/{customer}");
-        let response = world.gateway.call("PUT", &path, Some(&fresh_key()), Some(body.clone())).await;
+        let response = world
+            .gateway
+            .call("PUT", &path, Some(&fresh_key()), Some(body.clone()))
+            .await;
         (response.status == 201).then_some(())
     })
     .await;
@@ -49,54 +58,132 @@ async fn open(world: &World, customer: &str) -> ApiResponse {
 #[tokio::test]
 async fn validates_and_masks_unique_documents() {
     let mut world = World::new(1).await;
-    let (wang, other) = (create_customer(&world, "王小丫").await, create_customer(&world, "Other").await);
+    let (wang, other) = (
+        create_customer(&world, "王小丫").await,
+        create_customer(&world, "Other").await,
+    );
     let account = open(&world, &wang).await.text("account");
-    assert_eq!(world.get(&format!("/v1/customers/{wang}")).await.body["party"], Value::Null);
+    assert_eq!(
+        world.get(&format!("/v1/customers/{wang}")).await.body["party"],
+        Value::Null
+    );
     let verify = json!({"step": "verify"});
-    assert_eq!(post(&world, &wang, "state", verify.clone()).await.brief(), (409, "operation.rejected"));
+    assert_eq!(
+        post(&world, &wang, "state", verify.clone()).await.brief(),
+        (409, "operation.rejected")
+    );
 
     let mut invalid = card(0);
     invalid["document"]["number"] = json!("110105194912310021");
-    assert_eq!(post(&world, &wang, "documents", invalid).await.brief(), (400, "request.invalid"));
+    assert_eq!(
+        post(&world, &wang, "documents", invalid).await.brief(),
+        (400, "request.invalid")
+    );
     let view = post(&world, &wang, "documents", card(0)).await;
-    assert_eq!((view.status, view.text("state")), (201, "pending".into()), "{view:?}");
+    assert_eq!(
+        (view.status, view.text("state")),
+        (201, "pending".into()),
+        "{view:?}"
+    );
     assert_eq!(view.body["documents"][0]["number"], "**************002X");
-    assert_eq!(post(&world, &other, "documents", card(0)).await.brief(), (409, "resource.already_exists"));
-    assert_eq!(post(&world, &wang, "documents", card(0)).await.status, 201, "the own one again");
+    assert_eq!(
+        post(&world, &other, "documents", card(0)).await.brief(),
+        (409, "resource.already_exists")
+    );
+    assert_eq!(
+        post(&world, &wang, "documents", card(0)).await.status,
+        201,
+        "the own one again"
+    );
     let path = format!("/v1/customers/{wang}");
-    let renamed = world.put(&path, &fresh_key(), json!({"name": "Somebody"})).await;
-    assert_eq!(renamed.brief(), (409, "operation.rejected"), "not without a document");
+    let renamed = world
+        .put(&path, &fresh_key(), json!({"name": "Somebody"}))
+        .await;
+    assert_eq!(
+        renamed.brief(),
+        (409, "operation.rejected"),
+        "not without a document"
+    );
 
     // During review, existing accounts work but new ones cannot be opened.
     let pay = json!({"amount": amount(1_000)});
     let deposits = format!("/v1/accounts/{account}/deposits");
-    assert_eq!(world.post(&deposits, &fresh_key(), pay.clone()).await.status, 201);
-    assert_eq!(open(&world, &wang).await.brief(), (409, "operation.rejected"));
-    assert_eq!(post(&world, &wang, "state", verify.clone()).await.text("state"), "active");
+    assert_eq!(
+        world
+            .post(&deposits, &fresh_key(), pay.clone())
+            .await
+            .status,
+        201
+    );
+    assert_eq!(
+        open(&world, &wang).await.brief(),
+        (409, "operation.rejected")
+    );
+    assert_eq!(
+        post(&world, &wang, "state", verify.clone())
+            .await
+            .text("state"),
+        "active"
+    );
     let second = open(&world, &wang).await.text("account");
 
     // Suspension allows credits and blocks debits.
-    assert_eq!(post(&world, &wang, "state", json!({"step": "suspend"})).await.text("state"), "suspended");
-    assert_eq!(world.transfer(&fresh_key(), &account, &second, 1).await.brief(), (409, "account.blocked"));
+    assert_eq!(
+        post(&world, &wang, "state", json!({"step": "suspend"}))
+            .await
+            .text("state"),
+        "suspended"
+    );
+    assert_eq!(
+        world
+            .transfer(&fresh_key(), &account, &second, 1)
+            .await
+            .brief(),
+        (409, "account.blocked")
+    );
     assert_eq!(world.post(&deposits, &fresh_key(), pay).await.status, 201);
-    assert_eq!(open(&world, &wang).await.brief(), (409, "operation.rejected"));
-    assert_eq!(post(&world, &wang, "state", json!({"step": "resume"})).await.text("state"), "active");
-    assert_eq!(world.transfer(&fresh_key(), &account, &second, 1).await.status, 201);
+    assert_eq!(
+        open(&world, &wang).await.brief(),
+        (409, "operation.rejected")
+    );
+    assert_eq!(
+        post(&world, &wang, "state", json!({"step": "resume"}))
+            .await
+            .text("state"),
+        "active"
+    );
+    assert_eq!(
+        world
+            .transfer(&fresh_key(), &account, &second, 1)
+            .await
+            .status,
+        201
+    );
     let close = post(&world, &wang, "state", json!({"step": "close"})).await;
-    assert_eq!(close.brief(), (409, "operation.rejected"), "accounts are open");
+    assert_eq!(
+        close.brief(),
+        (409, "operation.rejected"),
+        "accounts are open"
+    );
 
     // Document numbers appear in neither the journal nor the log.
     let admin = world.units[0].postgres.admin().await;
     let sql = "SELECT coalesce(string_agg(after, ' '), '') FROM journal";
     let journal: String = admin.query_one(sql, &[]).await.unwrap().get(0);
-    assert!(journal.contains("002X") && !journal.contains("19491231"), "{journal}");
+    assert!(
+        journal.contains("002X") && !journal.contains("19491231"),
+        "{journal}"
+    );
     assert!(!world.units[0].bank.log().contains("19491231"));
 
     // When KYC is required, a name alone cannot open an account.
     world.units[0].bank.stop().await;
     world.units[0].bank.require_kyc = true;
     world.units[0].bank.start().await;
-    assert_eq!(open(&world, &other).await.brief(), (409, "operation.rejected"));
+    assert_eq!(
+        open(&world, &other).await.brief(),
+        (409, "operation.rejected")
+    );
     assert_eq!(open(&world, &wang).await.status, 201);
 }
 
@@ -107,8 +194,14 @@ async fn expired_kyc_blocks_debits_until_renewed() {
     let admin = world.units[0].postgres.admin().await;
     let wang = create_customer(&world, "王小丫").await;
     let set_day = async |day: Date| {
-        admin.execute("UPDATE deposit_state SET until = $1", &[&day]).await.unwrap();
-        admin.execute("UPDATE business_day SET day = $1", &[&day]).await.unwrap();
+        admin
+            .execute("UPDATE deposit_state SET until = $1", &[&day])
+            .await
+            .unwrap();
+        admin
+            .execute("UPDATE business_day SET day = $1", &[&day])
+            .await
+            .unwrap();
     };
     let end = async |day: Date| {
         cut_off(&world, day).await;
@@ -116,9 +209,17 @@ async fn expired_kyc_blocks_debits_until_renewed() {
     };
     let first = date(2026, 3, 2);
     set_day(first).await;
-    let (account, other) = (open(&world, &wang).await.text("account"), world.account(0, 0, 0).await);
+    let (account, other) = (
+        open(&world, &wang).await.text("account"),
+        world.account(0, 0, 0).await,
+    );
     let deposits = format!("/v1/accounts/{account}/deposits");
-    let deposit = async || world.post(&deposits, &fresh_key(), json!({"amount": amount(1_000)})).await.status;
+    let deposit = async || {
+        world
+            .post(&deposits, &fresh_key(), json!({"amount": amount(1_000)}))
+            .await
+            .status
+    };
     let pay_out = async || world.transfer(&fresh_key(), &account, &other, 1).await;
     let state = async || {
         let known = world.get(&format!("/v1/customers/{wang}")).await.body;
@@ -128,9 +229,19 @@ async fn expired_kyc_blocks_debits_until_renewed() {
     let mut short = card(0);
     short["valid_until"] = json!(first);
     assert_eq!(post(&world, &wang, "documents", short).await.status, 201);
-    assert_eq!(post(&world, &wang, "state", json!({"step": "verify"})).await.text("state"), "active");
+    assert_eq!(
+        post(&world, &wang, "state", json!({"step": "verify"}))
+            .await
+            .text("state"),
+        "active"
+    );
 
-    let listed = async || world.get(&format!("/v1/accounts/{account}/kyc-expired-customers")).await.body;
+    let listed = async || {
+        world
+            .get(&format!("/v1/accounts/{account}/kyc-expired-customers"))
+            .await
+            .body
+    };
     assert_eq!(listed().await, json!([]), "it holds today");
     end(first).await;
     let expected = json!([{"customer": wang, "since": "2026-03-03", "until": "2026-05-31"}]);
@@ -139,11 +250,21 @@ async fn expired_kyc_blocks_debits_until_renewed() {
     end(date(2026, 5, 30)).await;
     assert_eq!((pay_out().await.status, listed().await), (201, expected));
     end(date(2026, 5, 31)).await;
-    assert_eq!((state().await, listed().await), ("suspended".into(), json!([])));
+    assert_eq!(
+        (state().await, listed().await),
+        ("suspended".into(), json!([]))
+    );
     assert_eq!(pay_out().await.brief(), (409, "account.blocked"));
     assert_eq!(deposit().await, 201, "money may come in");
     let sql = "SELECT actor FROM journal WHERE object = $1 AND action = 'customer_step' ORDER BY number DESC LIMIT 1";
-    assert_eq!(admin.query_one(sql, &[&wang]).await.unwrap().get::<_, &str>(0), "bank");
+    assert_eq!(
+        admin
+            .query_one(sql, &[&wang])
+            .await
+            .unwrap()
+            .get::<_, &str>(0),
+        "bank"
+    );
 
     let mut late = card(0);
     late["valid_until"] = json!(date(2026, 5, 31));
@@ -152,11 +273,26 @@ async fn expired_kyc_blocks_debits_until_renewed() {
         "suspended",
         "it has run out, too"
     );
-    assert_eq!(post(&world, &wang, "documents", card(0)).await.text("state"), "active");
+    assert_eq!(
+        post(&world, &wang, "documents", card(0))
+            .await
+            .text("state"),
+        "active"
+    );
     assert_eq!(pay_out().await.status, 201);
     // A new document does not lift a suspension by an officer.
-    assert_eq!(post(&world, &wang, "state", json!({"step": "suspend"})).await.text("state"), "suspended");
-    assert_eq!(post(&world, &wang, "documents", card(0)).await.text("state"), "suspended");
+    assert_eq!(
+        post(&world, &wang, "state", json!({"step": "suspend"}))
+            .await
+            .text("state"),
+        "suspended"
+    );
+    assert_eq!(
+        post(&world, &wang, "documents", card(0))
+            .await
+            .text("state"),
+        "suspended"
+    );
     end(date(2026, 6, 1)).await;
     assert_eq!(state().await, "suspended");
 }
@@ -165,11 +301,23 @@ async fn expired_kyc_blocks_debits_until_renewed() {
 #[tokio::test]
 async fn concurrent_freeze_survives_first_document() {
     let world = World::new(1).await;
-    let (court, admin) = (world.units[0].postgres.admin().await, world.units[0].postgres.admin().await);
-    let (wang, other) = (create_customer(&world, "王小丫").await, world.account(0, 0, 0).await);
+    let (court, admin) = (
+        world.units[0].postgres.admin().await,
+        world.units[0].postgres.admin().await,
+    );
+    let (wang, other) = (
+        create_customer(&world, "王小丫").await,
+        world.account(0, 0, 0).await,
+    );
     let account = open(&world, &wang).await.text("account");
     let pay = json!({"amount": amount(1_000)});
-    let paid = world.post(&format!("/v1/accounts/{account}/deposits"), &fresh_key(), pay).await;
+    let paid = world
+        .post(
+            &format!("/v1/accounts/{account}/deposits"),
+            &fresh_key(),
+            pay,
+        )
+        .await;
     assert_eq!(paid.status, 201, "{paid:?}");
 
     let lay = format!(
@@ -188,44 +336,123 @@ async fn concurrent_freeze_survives_first_document() {
     };
     let (view, ()) = join(post(&world, &wang, "documents", card(0)), placed).await;
     assert_eq!(view.status, 201, "{view:?}");
-    assert_eq!(world.transfer(&fresh_key(), &account, &other, 1).await.brief(), (409, "account.blocked"));
+    assert_eq!(
+        world
+            .transfer(&fresh_key(), &account, &other, 1)
+            .await
+            .brief(),
+        (409, "account.blocked")
+    );
 }
 
 #[tokio::test]
 async fn companies_and_wards_require_representatives() {
     let world = World::new(1).await;
-    let (company, child) =
-        (create_customer(&world, "青神县竹编专业合作社").await, create_customer(&world, "Child").await);
+    let (company, child) = (
+        create_customer(&world, "青神县竹编专业合作社").await,
+        create_customer(&world, "Child").await,
+    );
     let licence = json!({"party": {"type": "company"}, "valid_from": "2020-01-01",
         "document": {"type": "credit_code", "number": "91350100M000100Y43"}});
     let view = post(&world, &company, "documents", licence).await;
-    assert_eq!(view.body["missing_requirements"].as_array().unwrap().len(), 2, "{view:?}");
-    let verify = json!({"step": "verify"});
-    assert_eq!(post(&world, &company, "state", verify.clone()).await.brief(), (409, "operation.rejected"));
-    let relation = |kind: &str, holder: usize| json!({"kind": kind, "holder": person(holder, "Li Bing"), "from": "2026-01-01", "share_bp": 6_000});
-    let minor = post(&world, &company, "relations", relation("legal_representative", 2)).await;
-    assert_eq!(minor.brief(), (409, "operation.rejected"), "a minor cannot be a representative");
-    let first = post(&world, &company, "relations", relation("legal_representative", 0)).await;
     assert_eq!(
-        (first.status, first.body["missing_requirements"].as_array().unwrap().len()),
+        view.body["missing_requirements"].as_array().unwrap().len(),
+        2,
+        "{view:?}"
+    );
+    let verify = json!({"step": "verify"});
+    assert_eq!(
+        post(&world, &company, "state", verify.clone())
+            .await
+            .brief(),
+        (409, "operation.rejected")
+    );
+    let relation = |kind: &str, holder: usize| json!({"kind": kind, "holder": person(holder, "Li Bing"), "from": "2026-01-01", "share_bp": 6_000});
+    let minor = post(
+        &world,
+        &company,
+        "relations",
+        relation("legal_representative", 2),
+    )
+    .await;
+    assert_eq!(
+        minor.brief(),
+        (409, "operation.rejected"),
+        "a minor cannot be a representative"
+    );
+    let first = post(
+        &world,
+        &company,
+        "relations",
+        relation("legal_representative", 0),
+    )
+    .await;
+    assert_eq!(
+        (
+            first.status,
+            first.body["missing_requirements"].as_array().unwrap().len()
+        ),
         (201, 1),
         "{first:?}"
     );
-    let taken = post(&world, &company, "relations", relation("legal_representative", 1)).await;
+    let taken = post(
+        &world,
+        &company,
+        "relations",
+        relation("legal_representative", 1),
+    )
+    .await;
     assert_eq!(taken.brief(), (409, "operation.rejected"), "one at a time");
-    assert_eq!(post(&world, &company, "relations", relation("beneficial_owner", 0)).await.status, 201);
-    assert_eq!(post(&world, &company, "state", verify.clone()).await.text("state"), "active");
-    let ended = post(&world, &company, "relations/1/end", json!({"until": "2026-06-30"})).await;
-    assert_eq!(ended.body["relations"][0]["until"], "2026-06-30", "{ended:?}");
+    assert_eq!(
+        post(
+            &world,
+            &company,
+            "relations",
+            relation("beneficial_owner", 0)
+        )
+        .await
+        .status,
+        201
+    );
+    assert_eq!(
+        post(&world, &company, "state", verify.clone())
+            .await
+            .text("state"),
+        "active"
+    );
+    let ended = post(
+        &world,
+        &company,
+        "relations/1/end",
+        json!({"until": "2026-06-30"}),
+    )
+    .await;
+    assert_eq!(
+        ended.body["relations"][0]["until"], "2026-06-30",
+        "{ended:?}"
+    );
 
     // A guardian who is a customer is linked by customer ID.
     let guardian = create_customer(&world, "Guardian").await;
-    assert_eq!(post(&world, &guardian, "documents", card(1)).await.status, 201);
+    assert_eq!(
+        post(&world, &guardian, "documents", card(1)).await.status,
+        201
+    );
     assert_eq!(post(&world, &child, "documents", card(2)).await.status, 201);
-    assert_eq!(post(&world, &child, "state", verify.clone()).await.brief(), (409, "operation.rejected"));
+    assert_eq!(
+        post(&world, &child, "state", verify.clone()).await.brief(),
+        (409, "operation.rejected")
+    );
     let related = post(&world, &child, "relations", relation("guardian", 1)).await;
-    assert_eq!(related.body["relations"][0]["holder"], json!(guardian), "{related:?}");
-    assert_eq!(post(&world, &child, "state", verify).await.text("state"), "active");
+    assert_eq!(
+        related.body["relations"][0]["holder"],
+        json!(guardian),
+        "{related:?}"
+    );
+    assert_eq!(
+        post(&world, &child, "state", verify).await.text("state"),
+        "active"
+    );
 }
 
 #[tokio::test]
@@ -234,9 +461,15 @@ async fn identity_number_is_unique_across_units() {
     let mut outcomes = Vec::new();
     // Each unit is first for one number.
     for (unit, number) in [(0, 0), (1, 0), (1, 1), (0, 1)] {
-        let customer =
-            world.get(&format!("/v1/accounts/{}", world.account(unit, 0, 0).await)).await.text("customer");
-        outcomes.push(post(&world, &customer, "documents", card(number)).await.status);
+        let customer = world
+            .get(&format!("/v1/accounts/{}", world.account(unit, 0, 0).await))
+            .await
+            .text("customer");
+        outcomes.push(
+            post(&world, &customer, "documents", card(number))
+                .await
+                .status,
+        );
     }
     assert_eq!(outcomes, [201, 409, 201, 409]);
 }

@@ -35,7 +35,11 @@ pub(crate) fn incoming_payment(id: &str, day: Date, account: &str, name: &str) -
 async fn closed_entries(world: &World, account: &str, day: Date) -> Vec<Entry> {
     // Rejected if the unit has already taken its cut-off.
     world
-        .post(&format!("/v1/accounts/{account}/business-day/cut-off"), &fresh_key(), json!({"day": day}))
+        .post(
+            &format!("/v1/accounts/{account}/business-day/cut-off"),
+            &fresh_key(),
+            json!({"day": day}),
+        )
         .await;
     let path = format!("/v1/accounts/{account}/camt.053/{day}");
     let response = wait_for("the statement", || async {
@@ -49,32 +53,60 @@ async fn closed_entries(world: &World, account: &str, day: Date) -> Vec<Entry> {
 }
 
 async fn await_balance(world: &World, account: &str, minor: i64) {
-    wait_for("the balance", || async { (world.balance(account).await == minor).then_some(()) }).await;
+    wait_for("the balance", || async {
+        (world.balance(account).await == minor).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]
 async fn checks_agents_and_payee_names() {
     let world = World::new(2).await;
-    let (payer, local, remote) =
-        (world.account(0, 1_000, 0).await, world.account(0, 0, 0).await, world.account(1, 0, 0).await);
+    let (payer, local, remote) = (
+        world.account(0, 1_000, 0).await,
+        world.account(0, 0, 0).await,
+        world.account(1, 0, 0).await,
+    );
     let (day, other) = (open_day(&world).await, Agent::cnaps(OTHER_BANK));
-    let misnamed = |number, to| Transfer { creditor: Party::named("Er Lang"), ..transfer(number, to, 1) };
-    let elsewhere = Transfer { creditor_agent: Some(other.clone()), ..transfer(0, &local, 1) };
+    let misnamed = |number, to| Transfer {
+        creditor: Party::named("Er Lang"),
+        ..transfer(number, to, 1)
+    };
+    let elsewhere = Transfer {
+        creditor_agent: Some(other.clone()),
+        ..transfer(0, &local, 1)
+    };
     let unnamed_agent = Agent {
-        other: Some(OtherId { id: "NOTPROVIDED".into(), scheme: None, issuer: None }),
+        other: Some(OtherId {
+            id: "NOTPROVIDED".into(),
+            scheme: None,
+            issuer: None,
+        }),
         ..Agent::default()
     };
     let instructions = vec![
-        Instruction { debtor_agent: other, ..instruction("another bank", &payer, day, vec![elsewhere]) },
+        Instruction {
+            debtor_agent: other,
+            ..instruction("another bank", &payer, day, vec![elsewhere])
+        },
         Instruction {
             debtor_agent: unnamed_agent,
             ..instruction("no bank", &payer, day, vec![transfer(1, &local, 10)])
         },
-        instruction("names", &payer, day, vec![misnamed(2, &local), misnamed(3, &remote)]),
+        instruction(
+            "names",
+            &payer,
+            day,
+            vec![misnamed(2, &local), misnamed(3, &remote)],
+        ),
     ];
     let xml = file("agents", instructions);
     let report = submit(&world, &payer, &xml).await;
-    let codes: Vec<_> = report.instructions.iter().flat_map(|it| status_codes(&it.transfers)).collect();
+    let codes: Vec<_> = report
+        .instructions
+        .iter()
+        .flat_map(|it| status_codes(&it.transfers))
+        .collect();
     assert_eq!(
         codes,
         [
@@ -86,9 +118,15 @@ async fn checks_agents_and_payee_names() {
     );
     // The payee's unit rejects the name, and the amount returns.
     await_balance(&world, &payer, 990).await;
-    assert_eq!((world.balance(&local).await, world.balance(&remote).await), (10, 0));
+    assert_eq!(
+        (world.balance(&local).await, world.balance(&remote).await),
+        (10, 0)
+    );
     let resent = submit(&world, &payer, &xml).await;
-    assert_eq!(status_codes(&resent.instructions[2].transfers), [(Status::Rejected, "BE01"); 2]);
+    assert_eq!(
+        status_codes(&resent.instructions[2].transfers),
+        [(Status::Rejected, "BE01"); 2]
+    );
     invariants::audit(&world).await;
 }
 
@@ -96,33 +134,61 @@ async fn checks_agents_and_payee_names() {
 async fn executes_stored_file_once_when_due() {
     // Ahead of the calendar, so only the business day makes a transfer due.
     let mut world = World::beginning_on(1, "2099-01-05").await;
-    let (payer, payee) = (world.account(0, 1_000, 0).await, world.account(0, 0, 0).await);
+    let (payer, payee) = (
+        world.account(0, 1_000, 0).await,
+        world.account(0, 0, 0).await,
+    );
     let tomorrow = open_day(&world).await.tomorrow().unwrap();
     let due = |number, day, minor| {
-        instruction(&format!("day-{number}"), &payer, day, vec![transfer(number, &payee, minor)])
+        instruction(
+            &format!("day-{number}"),
+            &payer,
+            day,
+            vec![transfer(number, &payee, minor)],
+        )
     };
-    let xml = file("later", vec![due(0, tomorrow, 100), due(1, tomorrow.tomorrow().unwrap(), 10)]);
-    assert_eq!(submit(&world, &payer, &xml).await.status, Some(Status::Accepted));
+    let xml = file(
+        "later",
+        vec![
+            due(0, tomorrow, 100),
+            due(1, tomorrow.tomorrow().unwrap(), 10),
+        ],
+    );
+    assert_eq!(
+        submit(&world, &payer, &xml).await.status,
+        Some(Status::Accepted)
+    );
     assert_eq!(world.balance(&payee).await, 0);
     let admin = world.units[0].postgres.admin().await;
     for paid in [100, 110] {
         world.units[0].bank.kill();
-        admin.batch_execute("UPDATE business_day SET day = day + 1").await.unwrap();
+        admin
+            .batch_execute("UPDATE business_day SET day = day + 1")
+            .await
+            .unwrap();
         world.units[0].bank.start().await;
         await_balance(&world, &payee, paid).await;
     }
-    assert_eq!(submit(&world, &payer, &xml).await.status, Some(Status::Settled));
+    assert_eq!(
+        submit(&world, &payer, &xml).await.status,
+        Some(Status::Settled)
+    );
     assert_eq!(world.balance(&payee).await, 110);
 }
 
 #[tokio::test]
 async fn statements_show_parties_references_and_returns() {
     let world = World::two_units_with_clearing().await;
-    let (payer, local, remote) =
-        (world.account(0, 1_000, 0).await, world.account(0, 0, 0).await, world.account(1, 0, 0).await);
+    let (payer, local, remote) = (
+        world.account(0, 1_000, 0).await,
+        world.account(0, 0, 0).await,
+        world.account(1, 0, 0).await,
+    );
     let day = open_day(&world).await;
-    let interbank =
-        |number, to| Transfer { creditor_agent: Some(Agent::cnaps(OTHER_BANK)), ..transfer(number, to, 100) };
+    let interbank = |number, to| Transfer {
+        creditor_agent: Some(Agent::cnaps(OTHER_BANK)),
+        ..transfer(number, to, 100)
+    };
     // The simulated counterparty rejects account numbers that end in 5.
     let transfers = vec![
         transfer(0, &local, 1),
@@ -131,25 +197,46 @@ async fn statements_show_parties_references_and_returns() {
         interbank(3, "6222-5"),
     ];
     let xml = file("ways", vec![instruction("ways", &payer, day, transfers)]);
-    let outcomes =
-        [(Status::Settled, ""), (Status::Settled, ""), (Status::Settled, ""), (Status::Rejected, "AC04")];
+    let outcomes = [
+        (Status::Settled, ""),
+        (Status::Settled, ""),
+        (Status::Settled, ""),
+        (Status::Rejected, "AC04"),
+    ];
     wait_for("the final statuses", || async {
         (status_codes(&submit(&world, &payer, &xml).await.instructions[0].transfers) == outcomes)
             .then_some(())
     })
     .await;
-    assert_eq!((world.balance(&payer).await, world.balance(&remote).await), (889, 10));
+    assert_eq!(
+        (world.balance(&payer).await, world.balance(&remote).await),
+        (889, 10)
+    );
 
     let mut entries = closed_entries(&world, &payer, day).await.split_off(1);
     entries.extend(closed_entries(&world, &local, day).await);
     entries.extend(closed_entries(&world, &remote, day).await);
-    let expected =
-        [(0, &*local), (1, &remote), (2, "6222-0"), (3, "6222-5"), (3, "6222-5"), (0, &local), (1, &remote)];
+    let expected = [
+        (0, &*local),
+        (1, &remote),
+        (2, "6222-0"),
+        (3, "6222-5"),
+        (3, "6222-5"),
+        (0, &local),
+        (1, &remote),
+    ];
     assert_eq!(entries.len(), expected.len());
     for (entry, (number, payee)) in entries.iter().zip(expected) {
         let details = entry.details.clone().unwrap();
-        assert_eq!(details.end_to_end_id, Some(format!("salary-{number}")), "{entry:?}");
-        let (from, to) = (details.debtor_account.unwrap(), details.creditor_account.unwrap());
+        assert_eq!(
+            details.end_to_end_id,
+            Some(format!("salary-{number}")),
+            "{entry:?}"
+        );
+        let (from, to) = (
+            details.debtor_account.unwrap(),
+            details.creditor_account.unwrap(),
+        );
         assert_eq!((from.id.number(), to.id.number()), (&*payer, payee));
         assert!(details.debtor.unwrap().name.is_some() && details.creditor.unwrap().name.is_some());
         assert_eq!(details.remittance.lines, ["三月", "salary"]);
@@ -162,8 +249,11 @@ async fn statements_show_parties_references_and_returns() {
 #[tokio::test]
 async fn credits_incoming_payment_once() {
     let world = World::new(2).await;
-    let (payee, remote, day) =
-        (world.account(0, 0, 0).await, world.account(1, 0, 0).await, open_day(&world).await);
+    let (payee, remote, day) = (
+        world.account(0, 0, 0).await,
+        world.account(1, 0, 0).await,
+        open_day(&world).await,
+    );
     for (id, account, name, expected) in [
         ("first", &payee, "Li Bing", (Status::Settled, "")),
         ("first", &payee, "Li Bing", (Status::Settled, "")),
@@ -171,14 +261,33 @@ async fn credits_incoming_payment_once() {
         ("third", &remote, "Li Bing", (Status::Pending, "NARR")),
     ] {
         let message = incoming_payment(id, day, account, name);
-        let (_, response) =
-            world.gateway.document(&format!("/v1/accounts/{payee}/pacs.008"), Some(message.into())).await;
-        assert_eq!(status_codes(&status::read_pacs002(&response).unwrap().transfers), [expected], "{id}");
+        let (_, response) = world
+            .gateway
+            .document(
+                &format!("/v1/accounts/{payee}/pacs.008"),
+                Some(message.into()),
+            )
+            .await;
+        assert_eq!(
+            status_codes(&status::read_pacs002(&response).unwrap().transfers),
+            [expected],
+            "{id}"
+        );
     }
-    assert_eq!((world.balance(&payee).await, world.balance(&remote).await), (1, 0));
-    let details = closed_entries(&world, &payee, day).await.remove(0).details.unwrap();
     assert_eq!(
-        (details.end_to_end_id.unwrap(), details.debtor.unwrap().name.unwrap()),
+        (world.balance(&payee).await, world.balance(&remote).await),
+        (1, 0)
+    );
+    let details = closed_entries(&world, &payee, day)
+        .await
+        .remove(0)
+        .details
+        .unwrap();
+    assert_eq!(
+        (
+            details.end_to_end_id.unwrap(),
+            details.debtor.unwrap().name.unwrap()
+        ),
         ("INV-7".into(), "Er Lang".into())
     );
     assert_eq!(details.remittance.references, ["RF18539007547034"]);
@@ -189,18 +298,38 @@ async fn recognizes_resent_payment_by_uetr_and_rejects_future_settlement() {
     const UETR: &str = "<UETR>8a562c67-ca16-48ba-b074-65581be6f011</UETR>";
     let world = World::new(1).await;
     let (payee, day) = (world.account(0, 0, 0).await, open_day(&world).await);
-    let original =
-        incoming_payment("T1", day, &payee, "Li Bing").replace("</TxId>", &format!("</TxId>{UETR}"));
+    let original = incoming_payment("T1", day, &payee, "Li Bing")
+        .replace("</TxId>", &format!("</TxId>{UETR}"));
     for (message, expected) in [
         (original.clone(), (Status::Settled, "")),
-        (original.replace("<TxId>T1</TxId>", ""), (Status::Settled, "")),
-        (original.replace(OTHER_BANK, "999999999999"), (Status::Settled, "")),
-        (original.replace("T1<", "T2<").replace(">0.01<", ">0.02<"), (Status::Rejected, "AM05")),
-        (incoming_payment("T3", future_day(), &payee, "Li Bing"), (Status::Rejected, "DT01")),
+        (
+            original.replace("<TxId>T1</TxId>", ""),
+            (Status::Settled, ""),
+        ),
+        (
+            original.replace(OTHER_BANK, "999999999999"),
+            (Status::Settled, ""),
+        ),
+        (
+            original.replace("T1<", "T2<").replace(">0.01<", ">0.02<"),
+            (Status::Rejected, "AM05"),
+        ),
+        (
+            incoming_payment("T3", future_day(), &payee, "Li Bing"),
+            (Status::Rejected, "DT01"),
+        ),
     ] {
-        let (_, response) =
-            world.gateway.document(&format!("/v1/accounts/{payee}/pacs.008"), Some(message.into())).await;
-        assert_eq!(status_codes(&status::read_pacs002(&response).unwrap().transfers), [expected]);
+        let (_, response) = world
+            .gateway
+            .document(
+                &format!("/v1/accounts/{payee}/pacs.008"),
+                Some(message.into()),
+            )
+            .await;
+        assert_eq!(
+            status_codes(&status::read_pacs002(&response).unwrap().transfers),
+            [expected]
+        );
         assert_eq!(world.balance(&payee).await, 1);
     }
 }

@@ -48,9 +48,10 @@ async fn client(world: &World, accounts: &[String], steps: Vec<Step>) -> usize {
     let mut writes = 0;
     for step in steps {
         let (path, body) = match step {
-            Step::Deposit { to, minor } => {
-                (format!("/v1/accounts/{}/deposits", accounts[to]), json!({"amount": amount(minor)}))
-            }
+            Step::Deposit { to, minor } => (
+                format!("/v1/accounts/{}/deposits", accounts[to]),
+                json!({"amount": amount(minor)}),
+            ),
             Step::Transfer { from, to, .. } if from == to => continue,
             Step::Transfer { from, to, minor } => {
                 let body = json!({"to": accounts[to], "amount": amount(minor)});
@@ -64,8 +65,13 @@ async fn client(world: &World, accounts: &[String], steps: Vec<Step>) -> usize {
                 continue;
             }
             Step::Reverse => {
-                let Some((account, posting)) = last.take() else { continue };
-                (format!("/v1/accounts/{account}/postings/{posting}/reversal"), json!({}))
+                let Some((account, posting)) = last.take() else {
+                    continue;
+                };
+                (
+                    format!("/v1/accounts/{account}/postings/{posting}/reversal"),
+                    json!({}),
+                )
             }
         };
         let key = fresh_key();
@@ -91,14 +97,25 @@ async fn conserves_money() {
     let world = World::new(2).await;
     let mut accounts = Vec::new();
     for number in 0..ACCOUNTS {
-        accounts.push(world.account(number % 2, 500, if number < 2 { -300 } else { 0 }).await);
+        accounts.push(
+            world
+                .account(number % 2, 500, if number < 2 { -300 } else { 0 })
+                .await,
+        );
     }
     let mut runner = TestRunner::default();
     let scripts: Vec<Vec<Step>> = (0..6)
-        .map(|_| proptest::collection::vec(step(), 30..40).new_tree(&mut runner).unwrap().current())
+        .map(|_| {
+            proptest::collection::vec(step(), 30..40)
+                .new_tree(&mut runner)
+                .unwrap()
+                .current()
+        })
         .collect();
     println!("{scripts:?}");
-    let clients = scripts.into_iter().map(|steps| client(&world, &accounts, steps));
+    let clients = scripts
+        .into_iter()
+        .map(|steps| client(&world, &accounts, steps));
     let writes: usize = join_all(clients).await.into_iter().sum();
     // Wait for in-flight transfers.
     let audit = wait_for("no transfer is in flight", || async {
@@ -109,10 +126,15 @@ async fn conserves_money() {
     .await;
     // A successful recall is reversed in both units.
     let recalled = audit.count("transfer_in", "reversed");
-    let internal =
-        audit.count("transfer_in", "completed") + audit.count("transit_return", "completed") + 3 * recalled;
+    let internal = audit.count("transfer_in", "completed")
+        + audit.count("transit_return", "completed")
+        + 3 * recalled;
     let all: usize = audit.postings.values().sum();
-    assert_eq!(all, writes + ACCOUNTS + internal, "every acknowledged write is there once: {audit:?}");
+    assert_eq!(
+        all,
+        writes + ACCOUNTS + internal,
+        "every acknowledged write is there once: {audit:?}"
+    );
     // API balances match the ledger.
     let mut sum = 0;
     for account in &accounts {

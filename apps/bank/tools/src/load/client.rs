@@ -30,7 +30,9 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 
 /// A request of a workload and its HTTP encoding.
-pub trait HttpRequest: Debug + Clone + Serialize + DeserializeOwned + Send + Sync + 'static {
+pub trait HttpRequest:
+    Debug + Clone + Serialize + DeserializeOwned + Send + Sync + 'static
+{
     /// The part of a successful response that the checker needs. Serializes as a JSON object.
     type Receipt: Debug + Clone + Serialize + DeserializeOwned + Send + Sync;
 
@@ -49,13 +51,18 @@ pub trait HttpRequest: Debug + Clone + Serialize + DeserializeOwned + Send + Syn
 
     /// Classifies a response. Anything that is not a definite success or rejection is unknown.
     fn outcome(&self, status: u16, body: &[u8]) -> Outcome<Self::Receipt> {
-        let unknown = || Outcome::Unknown { reason: format!("{status}: {}", String::from_utf8_lossy(body)) };
+        let unknown = || Outcome::Unknown {
+            reason: format!("{status}: {}", String::from_utf8_lossy(body)),
+        };
         if (200..300).contains(&status) {
-            let receipt =
-                serde_json::from_slice(body).ok().and_then(|response| self.receipt(status, &response));
+            let receipt = serde_json::from_slice(body)
+                .ok()
+                .and_then(|response| self.receipt(status, &response));
             return receipt.map_or_else(unknown, Outcome::Acknowledged);
         }
-        let Ok(problem) = serde_json::from_slice::<Problem>(body) else { return unknown() };
+        let Ok(problem) = serde_json::from_slice::<Problem>(body) else {
+            return unknown();
+        };
         match problem.platform_code() {
             Some(Code::OutcomeUnknown | Code::IdempotencyInProgress | Code::Internal) => unknown(),
             // A rejected token says nothing about earlier attempts with the same key.
@@ -79,7 +86,10 @@ pub struct RetryPolicy {
 impl Default for RetryPolicy {
     /// The timeout exceeds a gateway's hold limit, and the attempts outlast several failovers.
     fn default() -> Self {
-        Self { timeout: Duration::from_secs(15), attempts: 30 }
+        Self {
+            timeout: Duration::from_secs(15),
+            attempts: 30,
+        }
     }
 }
 
@@ -104,14 +114,19 @@ impl Client {
         journal: Option<Arc<JournalWriter>>,
         retry: RetryPolicy,
     ) -> Result<Self, Failure> {
-        if environment.units.is_empty() || environment.units.values().any(|unit| unit.slots.is_empty()) {
+        if environment.units.is_empty()
+            || environment.units.values().any(|unit| unit.slots.is_empty())
+        {
             return Err(Failure::usage(format!(
                 "application {} has no units, or a unit without slots",
                 environment.application
             )));
         }
-        let http =
-            environment.credentials.http_client()?.connect_timeout(CONNECT_TIMEOUT).timeout(retry.timeout);
+        let http = environment
+            .credentials
+            .http_client()?
+            .connect_timeout(CONNECT_TIMEOUT)
+            .timeout(retry.timeout);
         let http = http.redirect(reqwest::redirect::Policy::none()).build();
         Ok(Self {
             http: http.map_err(|e| Failure::because("cannot create the HTTP client", &e))?,
@@ -126,7 +141,10 @@ impl Client {
 
     /// Sets the concurrent requests per unit and gateway.
     pub(super) fn with_concurrency(self, concurrency: usize) -> Self {
-        Self { concurrency, ..self }
+        Self {
+            concurrency,
+            ..self
+        }
     }
 
     /// A client with the same journal and its own connections.
@@ -140,7 +158,11 @@ impl Client {
 
     /// For each unit, `count` routing keys that start with `prefix` and hash into its slots.
     pub fn routing_keys(&self, prefix: &str, count: usize) -> Vec<Vec<String>> {
-        self.environment.units.values().map(|unit| keys_in(prefix, count, |slot| unit.owns(slot))).collect()
+        self.environment
+            .units
+            .values()
+            .map(|unit| keys_in(prefix, count, |slot| unit.owns(slot)))
+            .collect()
     }
 
     /// Sends a request until its outcome is final or the attempts are used up. Fails if it cannot be journaled.
@@ -178,9 +200,11 @@ impl Client {
     ) -> Result<R::Receipt, Failure> {
         match self.perform(key, gateway_index, request).await? {
             Outcome::Acknowledged(receipt) => Ok(receipt),
-            outcome => {
-                Err(Failure::failed(format!("{} {} failed: {outcome:?}", request.method(), request.path())))
-            }
+            outcome => Err(Failure::failed(format!(
+                "{} {} failed: {outcome:?}",
+                request.method(),
+                request.path()
+            ))),
         }
     }
 
@@ -191,10 +215,19 @@ impl Client {
         gateway_index: usize,
         request: &R,
     ) -> Result<Outcome<R::Receipt>, Failure> {
-        let record = |line| self.journal.as_ref().map_or(Ok(()), |journal| journal.write(&line));
-        let owner =
-            request.slot().and_then(|slot| self.environment.units.iter().find(|(_, unit)| unit.owns(slot)));
-        let (unit, _) = owner.ok_or_else(|| Failure::failed(format!("no unit owns {}", request.path())))?;
+        let record = |line| {
+            self.journal
+                .as_ref()
+                .map_or(Ok(()), |journal| journal.write(&line))
+        };
+        let owner = request.slot().and_then(|slot| {
+            self.environment
+                .units
+                .iter()
+                .find(|(_, unit)| unit.owns(slot))
+        });
+        let (unit, _) =
+            owner.ok_or_else(|| Failure::failed(format!("no unit owns {}", request.path())))?;
         let sent_us = now_us();
         record(Line::Sent(Sent {
             key: key.to_owned(),
@@ -207,19 +240,24 @@ impl Client {
         }))?;
         let gateways = lock(&self.gateways).clone();
         let (mut gateway, mut skipped_gateways) = (None, Vec::new());
-        let mut outcome = Outcome::Unknown { reason: "no gateway accepts connections".to_owned() };
+        let mut outcome = Outcome::Unknown {
+            reason: "no gateway accepts connections".to_owned(),
+        };
         for candidate in
             (0..gateways.len()).map(|offset| &gateways[(gateway_index + offset) % gateways.len()])
         {
-            let (lane, new) =
-                ((unit.clone(), candidate.dc.clone()), || Arc::new(Semaphore::new(self.concurrency)));
+            let (lane, new) = ((unit.clone(), candidate.dc.clone()), || {
+                Arc::new(Semaphore::new(self.concurrency))
+            });
             let permits = Arc::clone(lock(&self.permits).entry(lane).or_insert_with(new));
             let _permit = permits.acquire().await;
             match self.send(candidate, key, request).await {
                 // Nothing was sent, so this is still the same attempt.
                 Err(error) if error.is_connect() => skipped_gateways.push(candidate.dc.clone()),
                 result => {
-                    outcome = result.unwrap_or_else(|error| Outcome::Unknown { reason: chain(&error) });
+                    outcome = result.unwrap_or_else(|error| Outcome::Unknown {
+                        reason: chain(&error),
+                    });
                     gateway = Some(candidate.dc.clone());
                     break;
                 }
@@ -245,14 +283,20 @@ impl Client {
         key: &str,
         request: &R,
     ) -> reqwest::Result<Outcome<R::Receipt>> {
-        let mut builder = self.http.request(request.method(), format!("{}{}", gateway.url, request.path()));
+        let mut builder = self.http.request(
+            request.method(),
+            format!("{}{}", gateway.url, request.path()),
+        );
         if request.method() != Method::GET {
             builder = builder.header(HEADER_IDEMPOTENCY_KEY, key);
         }
         if let Some(body) = request.body() {
             builder = builder.json(&body);
         }
-        let mut response = builder.bearer_auth(self.environment.credentials.token()).send().await?;
+        let mut response = builder
+            .bearer_auth(self.environment.credentials.token())
+            .send()
+            .await?;
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await? {
             body.extend_from_slice(&chunk);
@@ -282,10 +326,16 @@ mod tests {
 
     #[test]
     fn keys_hash_into_their_unit() {
-        for range in ["0-5460", "5461-10922", "10923-16383"].map(|range| range.parse::<SlotRange>().unwrap())
+        for range in
+            ["0-5460", "5461-10922", "10923-16383"].map(|range| range.parse::<SlotRange>().unwrap())
         {
             let keys = keys_in("run", 20, |slot| range.contains(slot));
-            assert_eq!(keys.iter().filter(|key| range.contains(slot_of(key.as_bytes()))).count(), 20);
+            assert_eq!(
+                keys.iter()
+                    .filter(|key| range.contains(slot_of(key.as_bytes())))
+                    .count(),
+                20
+            );
         }
     }
 }

@@ -80,8 +80,10 @@ impl Options {
             return Err(Failure::usage("the rate must be at least 1"));
         }
         let journal = JournalWriter::open(&self.journal, &self.run, self.seed)?;
-        Ok(Client::new(&self.environment, Some(Arc::new(journal)), self.retry)?
-            .with_concurrency(self.concurrency))
+        Ok(
+            Client::new(&self.environment, Some(Arc::new(journal)), self.retry)?
+                .with_concurrency(self.concurrency),
+        )
     }
 }
 
@@ -111,7 +113,11 @@ pub struct Load<R: HttpRequest> {
 
 impl<R: HttpRequest> Load<R> {
     /// Starts sending the generator's requests through `client`, which comes from [`Options::client`].
-    pub fn spawn(options: &Options, client: Client, generator: impl Generator<R> + 'static) -> Self {
+    pub fn spawn(
+        options: &Options,
+        client: Client,
+        generator: impl Generator<R> + 'static,
+    ) -> Self {
         let worker = Worker {
             run: options.run.clone(),
             client,
@@ -128,7 +134,12 @@ impl<R: HttpRequest> Load<R> {
             }
             Ok(())
         });
-        Self { worker, journal: options.journal.clone(), stop, task }
+        Self {
+            worker,
+            journal: options.journal.clone(),
+            stop,
+            task,
+        }
     }
 
     /// Additional clients that connect from wherever the future runs, such as another network namespace.
@@ -173,7 +184,10 @@ impl<R: HttpRequest> Load<R> {
         self.stop.cancel();
         joined(self.task.await)?;
         let not_started = lock(&self.worker.progress).not_started;
-        Ok(Summary { not_started, ..summary::of_run(&self.journal, &self.worker.run)? })
+        Ok(Summary {
+            not_started,
+            ..summary::of_run(&self.journal, &self.worker.run)?
+        })
     }
 }
 
@@ -205,7 +219,10 @@ impl<R: HttpRequest> Worker<R> {
 
     async fn perform(
         self,
-        ClientRequest { request, gateway_index }: ClientRequest<R>,
+        ClientRequest {
+            request,
+            gateway_index,
+        }: ClientRequest<R>,
     ) -> Result<(), Failure> {
         let key = {
             let mut progress = lock(&self.progress);

@@ -31,18 +31,32 @@ pub(super) fn check(ledger: &Ledger, violations: &mut Violations) {
             (out.kind.as_str(), out.amount_minor, &out.currency)
                 == ("payment_out", posting.amount_minor, &posting.currency)
         }) {
-            let message = format!("posting {id}, {}, resolves no payment of the same amount", posting.kind);
+            let message = format!(
+                "posting {id}, {}, resolves no payment of the same amount",
+                posting.kind
+            );
             violations.add(Rule::ClearingMismatch, unit, message);
         }
         let resolutions = resolutions.entry(payment.unwrap_or_default()).or_default();
-        if settles { resolutions.settled += 1 } else { resolutions.returned += 1 }
+        if settles {
+            resolutions.settled += 1
+        } else {
+            resolutions.returned += 1
+        }
     }
     // The clearing balance minus unresolved payments.
     let mut unexplained = BTreeMap::<&str, i128>::new();
-    for (_, entry) in ledger.entries().filter(|(_, entry)| entry.account == CLEARING) {
+    for (_, entry) in ledger
+        .entries()
+        .filter(|(_, entry)| entry.account == CLEARING)
+    {
         *unexplained.entry(&entry.currency).or_default() += i128::from(entry.amount_minor);
     }
-    for (id, out) in ledger.postings.iter().filter(|(_, posting)| posting.kind == "payment_out") {
+    for (id, out) in ledger
+        .postings
+        .iter()
+        .filter(|(_, posting)| posting.kind == "payment_out")
+    {
         let Resolutions { settled, returned } = resolutions.remove(id).unwrap_or_default();
         let expected = match out.state.as_str() {
             "completed" => (1, 0),
@@ -63,7 +77,8 @@ pub(super) fn check(ledger: &Ledger, violations: &mut Violations) {
     }
     check_incoming(ledger, violations);
     for (currency, sum) in unexplained.into_iter().filter(|(_, sum)| *sum != 0) {
-        let message = format!("{sum} {currency} in the clearing account belong to no unresolved payment");
+        let message =
+            format!("{sum} {currency} in the clearing account belong to no unresolved payment");
         violations.add(Rule::ClearingMismatch, unit, message);
     }
 }
@@ -71,11 +86,16 @@ pub(super) fn check(ledger: &Ledger, violations: &mut Violations) {
 /// Compares a payment's state with the simulated counterparty's outcome.
 fn check_outcome(ledger: &Ledger, id: Uuid, out: &Posting, violations: &mut Violations) {
     let account = out.to_account.as_deref().and_then(counterparty::account_of);
-    let Some(expected) = account.map(counterparty::expected_outcome) else { return };
+    let Some(expected) = account.map(counterparty::expected_outcome) else {
+        return;
+    };
     if out.state == expected.state() {
         return;
     }
-    let message = format!("payment {id} has the counterparty outcome {expected:?}, but it is {}", out.state);
+    let message = format!(
+        "payment {id} has the counterparty outcome {expected:?}, but it is {}",
+        out.state
+    );
     if out.state == "in_transit" {
         violations.add_unsettled(id, &ledger.unit, message);
     } else {
@@ -85,29 +105,50 @@ fn check_outcome(ledger: &Ledger, id: Uuid, out: &Posting, violations: &mut Viol
 
 /// Checks that each repayment credited the right account once, and that there are no other incoming payments.
 fn check_incoming(ledger: &Ledger, violations: &mut Violations) {
-    let mut report = |message: String| violations.add(Rule::ClearingMismatch, Some(&ledger.unit), message);
+    let mut report =
+        |message: String| violations.add(Rule::ClearingMismatch, Some(&ledger.unit), message);
     let mut incoming = BTreeMap::<&str, Vec<&Posting>>::new();
     for (id, payment) in &ledger.incoming {
-        if payment.bank_ids.iter().any(|bank| bank == counterparty::CODE) {
-            incoming.entry(&payment.transaction_id).or_default().extend(ledger.postings.get(id));
+        if payment
+            .bank_ids
+            .iter()
+            .any(|bank| bank == counterparty::CODE)
+        {
+            incoming
+                .entry(&payment.transaction_id)
+                .or_default()
+                .extend(ledger.postings.get(id));
         }
     }
-    for (id, out) in ledger.postings.iter().filter(|(_, out)| out.kind == "payment_out") {
+    for (id, out) in ledger
+        .postings
+        .iter()
+        .filter(|(_, out)| out.kind == "payment_out")
+    {
         let account = out.to_account.as_deref().and_then(counterparty::account_of);
-        let Some(ExpectedOutcome::PaidBack(to)) = account.map(counterparty::expected_outcome) else {
+        let Some(ExpectedOutcome::PaidBack(to)) = account.map(counterparty::expected_outcome)
+        else {
             continue;
         };
         // The counterparty derives its transaction ID from the posting ID.
-        let back = incoming.remove(format!("B{}", id.simple()).as_str()).unwrap_or_default();
+        let back = incoming
+            .remove(format!("B{}", id.simple()).as_str())
+            .unwrap_or_default();
         // An unknown account is not credited, and a repayment can arrive before the settlement status.
         let expected = usize::from(ledger.accounts.contains_key(to) && out.state == "completed");
-        let is_match = |back: &&Posting| back.account == to && back.amount_minor == out.amount_minor;
+        let is_match =
+            |back: &&Posting| back.account == to && back.amount_minor == out.amount_minor;
         let count_ok = back.len() == expected || (out.state == "in_transit" && back.len() == 1);
         if !count_ok || !back.iter().all(is_match) {
-            report(format!("payment {id} was paid back to {to} {} times", back.len()));
+            report(format!(
+                "payment {id} was paid back to {to} {} times",
+                back.len()
+            ));
         }
     }
     for (number, _) in incoming {
-        report(format!("incoming payment {number} matches no outgoing payment"));
+        report(format!(
+            "incoming payment {number} matches no outgoing payment"
+        ));
     }
 }

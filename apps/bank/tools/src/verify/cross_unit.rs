@@ -21,7 +21,9 @@ struct Legs<'a> {
 
 impl Legs<'_> {
     fn credit_reversed(&self) -> bool {
-        self.arrived.iter().any(|(_, _, posting)| posting.state == "reversed")
+        self.arrived
+            .iter()
+            .any(|(_, _, posting)| posting.state == "reversed")
     }
 
     /// Whether the funds are between units, in either direction.
@@ -41,10 +43,14 @@ pub(super) fn check(all: &[Ledger], violations: &mut Violations) {
         for (id, posting) in &ledger.postings {
             match (posting.kind.as_str(), posting.peer, posting.reverses) {
                 ("transfer_in", Some(peer), _) => {
-                    legs.entry(peer).or_default().arrived.push((ledger, *id, posting));
+                    legs.entry(peer)
+                        .or_default()
+                        .arrived
+                        .push((ledger, *id, posting));
                 }
                 ("transfer_in", None, _) => {
-                    let message = format!("posting {id} is a transfer_in that belongs to no transfer_out");
+                    let message =
+                        format!("posting {id} is a transfer_in that belongs to no transfer_out");
                     violations.add(Rule::UnmatchedCredit, Some(&ledger.unit), message);
                 }
                 ("transit_return", _, Some(out)) => legs.entry(out).or_default().returned += 1,
@@ -55,7 +61,10 @@ pub(super) fn check(all: &[Ledger], violations: &mut Violations) {
     }
     let mut outstanding = BTreeMap::<&str, i128>::new();
     for ledger in all {
-        let outgoing = ledger.postings.iter().filter(|(_, posting)| posting.kind == "transfer_out");
+        let outgoing = ledger
+            .postings
+            .iter()
+            .filter(|(_, posting)| posting.kind == "transfer_out");
         for (id, out) in outgoing {
             let legs = legs.remove(id).unwrap_or_default();
             if legs.is_in_transit() {
@@ -66,19 +75,28 @@ pub(super) fn check(all: &[Ledger], violations: &mut Violations) {
     }
     for (peer, legs) in legs {
         for (ledger, id, _) in legs.arrived {
-            let message = format!("posting {id} is a transfer_in from {peer}, which has no outgoing leg");
+            let message =
+                format!("posting {id} is a transfer_in from {peer}, which has no outgoing leg");
             violations.add(Rule::UnmatchedCredit, Some(&ledger.unit), message);
         }
     }
     check_in_transit(all, outstanding, violations);
 }
 
-fn check_out(ledger: &Ledger, id: Uuid, out: &Posting, legs: &Legs<'_>, violations: &mut Violations) {
+fn check_out(
+    ledger: &Ledger,
+    id: Uuid,
+    out: &Posting,
+    legs: &Legs<'_>,
+    violations: &mut Violations,
+) {
     let unit = Some(&ledger.unit);
     let arrivals = legs.arrived.len();
     let settled = match out.state.as_str() {
         "completed" => arrivals == 1 && legs.returned == 0 && legs.recalled == 0,
-        "reversed" if legs.recalled == 1 => arrivals == 1 && legs.returned == 0 && legs.credit_reversed(),
+        "reversed" if legs.recalled == 1 => {
+            arrivals == 1 && legs.returned == 0 && legs.credit_reversed()
+        }
         "reversed" => arrivals == 0 && legs.returned == 1,
         _ => arrivals <= 1 && legs.returned == 0 && legs.recalled == 0,
     };
@@ -91,22 +109,36 @@ fn check_out(ledger: &Ledger, id: Uuid, out: &Posting, legs: &Legs<'_>, violatio
         );
         violations.add(Rule::TransferMismatch, unit, what);
     } else if legs.is_in_transit() || out.state == "in_transit" {
-        violations.add_unsettled(id, &ledger.unit, format!("transfer {id} is still in transit"));
+        violations.add_unsettled(
+            id,
+            &ledger.unit,
+            format!("transfer {id} is still in transit"),
+        );
     }
     for (other, arrival, posting) in &legs.arrived {
-        let payee = posting.entries.iter().find(|entry| entry.account != IN_TRANSIT);
+        let payee = posting
+            .entries
+            .iter()
+            .find(|entry| entry.account != IN_TRANSIT);
         let same = payee.is_some_and(|entry| {
             // A legacy number does not reveal its account.
-            out.to_account.as_ref().is_some_and(|to| *to == entry.account || is_alias(to, 18))
+            out.to_account
+                .as_ref()
+                .is_some_and(|to| *to == entry.account || is_alias(to, 18))
                 && entry.amount_minor == out.amount_minor
                 && entry.currency == out.currency
         });
         if !same {
-            let what = format!("transfer {id} arrived as {arrival} with another account, amount or currency");
+            let what = format!(
+                "transfer {id} arrived as {arrival} with another account, amount or currency"
+            );
             violations.add(Rule::TransferMismatch, Some(&other.unit), what);
         }
     }
-    let message = ledger.messages.get(&id).map(|message| message.state.as_str());
+    let message = ledger
+        .messages
+        .get(&id)
+        .map(|message| message.state.as_str());
     match (message, out.state.as_str()) {
         (Some("pending"), "in_transit") | (Some("done"), "completed" | "reversed") => {}
         (None, "completed" | "reversed") if may_be_pruned(id) => {}
@@ -120,14 +152,23 @@ fn check_out(ledger: &Ledger, id: Uuid, out: &Posting, legs: &Legs<'_>, violatio
 
 /// The SDK prunes a settled message after 30 days.
 fn may_be_pruned(id: Uuid) -> bool {
-    id.get_timestamp()
-        .is_some_and(|sent| sent.to_unix().0.cast_signed() + 29 * 86_400 < jiff::Timestamp::now().as_second())
+    id.get_timestamp().is_some_and(|sent| {
+        sent.to_unix().0.cast_signed() + 29 * 86_400 < jiff::Timestamp::now().as_second()
+    })
 }
 
 /// Compares the in-transit accounts with the outstanding transfers.
-fn check_in_transit(all: &[Ledger], mut outstanding: BTreeMap<&str, i128>, violations: &mut Violations) {
+fn check_in_transit(
+    all: &[Ledger],
+    mut outstanding: BTreeMap<&str, i128>,
+    violations: &mut Violations,
+) {
     let mut balance = BTreeMap::<&str, i128>::new();
-    for (_, entry) in all.iter().flat_map(Ledger::entries).filter(|(_, entry)| entry.account == IN_TRANSIT) {
+    for (_, entry) in all
+        .iter()
+        .flat_map(Ledger::entries)
+        .filter(|(_, entry)| entry.account == IN_TRANSIT)
+    {
         *balance.entry(&entry.currency).or_default() += i128::from(entry.amount_minor);
     }
     for (currency, balance) in balance {
@@ -140,8 +181,9 @@ fn check_in_transit(all: &[Ledger], mut outstanding: BTreeMap<&str, i128>, viola
         }
     }
     for (currency, owed) in outstanding {
-        let message =
-            format!("the in-transit balance is 0 {currency}, but outstanding transfers total {owed}");
+        let message = format!(
+            "the in-transit balance is 0 {currency}, but outstanding transfers total {owed}"
+        );
         violations.add(Rule::InTransitMismatch, None, message);
     }
 }

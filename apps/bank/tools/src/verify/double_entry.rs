@@ -47,7 +47,11 @@ fn shape<'a>(ledger: &'a Ledger, posting: &'a Posting) -> Option<Vec<(&'a str, i
         "transfer_out" => vec![(own, -amount), (IN_TRANSIT, amount)],
         "reversal" => {
             let reversed = ledger.postings.get(&posting.reverses?)?;
-            reversed.entries.iter().map(|e| (e.account.as_str(), -i128::from(e.amount_minor))).collect()
+            reversed
+                .entries
+                .iter()
+                .map(|e| (e.account.as_str(), -i128::from(e.amount_minor)))
+                .collect()
         }
         "transit_return" => {
             let reversed = ledger.postings.get(&posting.reverses?)?;
@@ -55,13 +59,19 @@ fn shape<'a>(ledger: &'a Ledger, posting: &'a Posting) -> Option<Vec<(&'a str, i
         }
         "suspended" => vec![(CASH, -amount), (SUSPENSE, amount)],
         "suspense_ended" => {
-            let payee = posting.entries.iter().find(|entry| entry.account != SUSPENSE)?;
+            let payee = posting
+                .entries
+                .iter()
+                .find(|entry| entry.account != SUSPENSE)?;
             let to = [CASH, own].into_iter().find(|to| payee.account == *to)?;
             vec![(SUSPENSE, -amount), (to, amount)]
         }
         "transfer_in" => {
             // The cross-unit check verifies the payee.
-            let payee = posting.entries.iter().find(|entry| entry.account != IN_TRANSIT)?;
+            let payee = posting
+                .entries
+                .iter()
+                .find(|entry| entry.account != IN_TRANSIT)?;
             vec![(IN_TRANSIT, -amount), (payee.account.as_str(), amount)]
         }
         "payment_out" => vec![(own, -amount), (CLEARING, amount)],
@@ -81,19 +91,27 @@ fn check_shape(ledger: &Ledger, id: Uuid, posting: &Posting, violations: &mut Vi
     if is_system_posting(posting) || matches!(posting.kind.as_str(), "voucher" | "exchange") {
         return;
     }
-    let mut actual: Vec<_> =
-        posting.entries.iter().map(|e| (e.account.as_str(), i128::from(e.amount_minor))).collect();
+    let mut actual: Vec<_> = posting
+        .entries
+        .iter()
+        .map(|e| (e.account.as_str(), i128::from(e.amount_minor)))
+        .collect();
     actual.sort_unstable();
     let expected = shape(ledger, posting).map(|mut expected| {
         expected.sort_unstable();
         expected
     });
-    let one_currency = posting.entries.iter().all(|entry| entry.currency == posting.currency);
+    let one_currency = posting
+        .entries
+        .iter()
+        .all(|entry| entry.currency == posting.currency);
     if expected.as_ref() == Some(&actual) && one_currency && posting.amount_minor > 0 {
         return;
     }
-    let expected = expected
-        .map_or_else(|| "a known kind and a valid reference".to_owned(), |expected| format!("{expected:?}"));
+    let expected = expected.map_or_else(
+        || "a known kind and a valid reference".to_owned(),
+        |expected| format!("{expected:?}"),
+    );
     let message = format!(
         "posting {id}, {} of {} {}, has the entries {actual:?} and should have {expected}",
         posting.kind, posting.amount_minor, posting.currency
@@ -103,17 +121,25 @@ fn check_shape(ledger: &Ledger, id: Uuid, posting: &Posting, violations: &mut Vi
 
 fn check_orphans(ledger: &Ledger, violations: &mut Violations) {
     for (id, entry) in &ledger.orphans {
-        let message = format!("entry {} belongs to posting {id}, which does not exist", entry.sequence);
+        let message = format!(
+            "entry {} belongs to posting {id}, which does not exist",
+            entry.sequence
+        );
         violations.add(Rule::OrphanEntry, Some(&ledger.unit), message);
     }
-    for (id, entry) in ledger.entries().filter(|(_, entry)| !is_house(&entry.account)) {
+    for (id, entry) in ledger
+        .entries()
+        .filter(|(_, entry)| !is_house(&entry.account))
+    {
         let problem = match ledger.accounts.get(&entry.account) {
             None => "which does not exist",
             Some(account) if account.currency != entry.currency => "which is in another currency",
             Some(_) => continue,
         };
-        let message =
-            format!("entry {} of posting {id} is on account {}, {problem}", entry.sequence, entry.account);
+        let message = format!(
+            "entry {} of posting {id} is on account {}, {problem}",
+            entry.sequence, entry.account
+        );
         violations.add(Rule::OrphanEntry, Some(&ledger.unit), message);
     }
 }
@@ -148,8 +174,10 @@ fn check_account(
         }
     }
     if sum != i128::from(account.balance_minor) {
-        let message =
-            format!("account {number} has balance {} and its entries sum to {sum}", account.balance_minor);
+        let message = format!(
+            "account {number} has balance {} and its entries sum to {sum}",
+            account.balance_minor
+        );
         violations.add(Rule::BalanceMismatch, Some(&ledger.unit), message);
     }
     if let Some((entry, recorded, sum)) = mismatch {
@@ -159,7 +187,10 @@ fn check_account(
         violations.add(Rule::BalanceMismatch, Some(&ledger.unit), message);
     }
     if lowest < i128::from(account.limit_minor) {
-        let message = format!("account {number} was at {lowest} with a limit of {}", account.limit_minor);
+        let message = format!(
+            "account {number} was at {lowest} with a limit of {}",
+            account.limit_minor
+        );
         violations.add(Rule::BelowLimit, Some(&ledger.unit), message);
     }
 }
@@ -170,7 +201,10 @@ fn check_conserved(ledger: &Ledger, violations: &mut Violations) {
     for account in ledger.accounts.values() {
         *sums.entry(&account.currency).or_default() += i128::from(account.balance_minor);
     }
-    for (_, entry) in ledger.entries().filter(|(_, entry)| is_house(&entry.account)) {
+    for (_, entry) in ledger
+        .entries()
+        .filter(|(_, entry)| is_house(&entry.account))
+    {
         *sums.entry(&entry.currency).or_default() += i128::from(entry.amount_minor);
     }
     for (currency, sum) in sums.into_iter().filter(|(_, sum)| *sum != 0) {
@@ -182,7 +216,9 @@ fn check_conserved(ledger: &Ledger, violations: &mut Violations) {
 fn check_reversals(ledger: &Ledger, violations: &mut Violations) {
     let mut reversals = BTreeMap::<Uuid, u32>::new();
     for (id, posting) in &ledger.postings {
-        let Some(reversed) = posting.reverses else { continue };
+        let Some(reversed) = posting.reverses else {
+            continue;
+        };
         *reversals.entry(reversed).or_default() += 1;
         if !ledger.postings.contains_key(&reversed) {
             let message = format!("posting {id} reverses {reversed}, which does not exist");
@@ -193,7 +229,10 @@ fn check_reversals(ledger: &Ledger, violations: &mut Violations) {
         let times = reversals.get(id).copied().unwrap_or_default();
         let recorded = posting.state == "reversed";
         if times > 1 || (times == 1) != recorded {
-            let message = format!("posting {id} is {} and was reversed {times} times", posting.state);
+            let message = format!(
+                "posting {id} is {} and was reversed {times} times",
+                posting.state
+            );
             violations.add(Rule::ReversalMismatch, Some(&ledger.unit), message);
         }
     }
@@ -213,6 +252,10 @@ pub(super) fn check_ownership(ledger: &Ledger, violations: &mut Violations) {
             }
             Ok(_) => continue,
         };
-        violations.add(Rule::Misplaced, Some(&ledger.unit), format!("account {number}: {problem}"));
+        violations.add(
+            Rule::Misplaced,
+            Some(&ledger.unit),
+            format!("account {number}: {problem}"),
+        );
     }
 }

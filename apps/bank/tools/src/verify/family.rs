@@ -14,19 +14,28 @@ use super::snapshot::{IN_TRANSIT, Ledger};
 pub(super) fn merge(all: Vec<Ledger>) -> Vec<Ledger> {
     let mut merged: Vec<Ledger> = Vec::new();
     for ledger in all {
-        match merged.iter_mut().find(|other| other.family.is_some() && other.family == ledger.family) {
+        match merged
+            .iter_mut()
+            .find(|other| other.family.is_some() && other.family == ledger.family)
+        {
             Some(family) => absorb(family, ledger),
             None => merged.push(ledger),
         }
     }
-    merged.iter_mut().filter(|ledger| ledger.family.is_some()).for_each(join_recalls);
+    merged
+        .iter_mut()
+        .filter(|ledger| ledger.family.is_some())
+        .for_each(join_recalls);
     merged
 }
 
 fn absorb(family: &mut Ledger, part: Ledger) {
     for (id, posting) in part.postings {
         let is_current = match posting.account.parse::<AccountNumber>() {
-            Ok(account) => part.slots.iter().any(|range| range.contains(account.slot())),
+            Ok(account) => part
+                .slots
+                .iter()
+                .any(|range| range.contains(account.slot())),
             Err(_) => posting.state == "reversed",
         };
         if is_current || !family.postings.contains_key(&id) {
@@ -35,7 +44,11 @@ fn absorb(family: &mut Ledger, part: Ledger) {
     }
     for (id, message) in part.messages {
         // A message that is pending in any unit is not settled.
-        if family.messages.get(&id).is_none_or(|_| message.state == "pending") {
+        if family
+            .messages
+            .get(&id)
+            .is_none_or(|_| message.state == "pending")
+        {
             family.messages.insert(id, message);
         }
     }
@@ -53,18 +66,34 @@ fn absorb(family: &mut Ledger, part: Ledger) {
 fn join_recalls(family: &mut Ledger) {
     let mut halves = BTreeMap::<Uuid, Vec<(bool, Uuid)>>::new();
     for (id, posting) in &family.postings {
-        let is_local =
-            |original: &Uuid| family.postings.get(original).is_some_and(|it| it.kind == "transfer");
+        let is_local = |original: &Uuid| {
+            family
+                .postings
+                .get(original)
+                .is_some_and(|it| it.kind == "transfer")
+        };
         if let Some(original) = posting.reverses.filter(is_local)
-            && posting.entries.iter().any(|entry| entry.account == IN_TRANSIT)
+            && posting
+                .entries
+                .iter()
+                .any(|entry| entry.account == IN_TRANSIT)
         {
-            halves.entry(original).or_default().push((posting.key.is_some(), *id));
+            halves
+                .entry(original)
+                .or_default()
+                .push((posting.key.is_some(), *id));
         }
     }
     for mut pair in halves.into_values() {
         pair.sort_unstable();
-        let [(false, debit), (true, refund)] = pair[..] else { continue };
-        if let Some((debit, refund)) = family.postings.remove(&debit).zip(family.postings.get_mut(&refund)) {
+        let [(false, debit), (true, refund)] = pair[..] else {
+            continue;
+        };
+        if let Some((debit, refund)) = family
+            .postings
+            .remove(&debit)
+            .zip(family.postings.get_mut(&refund))
+        {
             refund.entries.extend(debit.entries);
             refund.entries.retain(|entry| entry.account != IN_TRANSIT);
         }

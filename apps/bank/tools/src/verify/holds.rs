@@ -14,35 +14,53 @@ use crate::request::{Receipt, Request};
 pub(super) fn check(ledger: &Ledger, violations: &mut Violations) {
     let mut held = BTreeMap::<&str, i128>::new();
     let mut captures = BTreeMap::<Uuid, Uuid>::new();
-    let mut report = |message: String| violations.add(Rule::HoldMismatch, Some(&ledger.unit), message);
+    let mut report =
+        |message: String| violations.add(Rule::HoldMismatch, Some(&ledger.unit), message);
     for (id, hold) in &ledger.holds {
         if hold.state == "open" {
             *held.entry(&hold.account).or_default() += i128::from(hold.amount_minor);
         }
-        if ledger.accounts.get(&hold.account).is_none_or(|account| account.currency != hold.currency) {
+        if ledger
+            .accounts
+            .get(&hold.account)
+            .is_none_or(|account| account.currency != hold.currency)
+        {
             report(format!(
                 "hold {id} is on account {}, which does not exist in {}",
                 hold.account, hold.currency
             ));
         }
         if !has_valid_capture(ledger, hold) {
-            report(format!("hold {id} is {} and was captured by {:?}", hold.state, hold.capture));
+            report(format!(
+                "hold {id} is {} and was captured by {:?}",
+                hold.state, hold.capture
+            ));
         }
-        if let Some(other) = hold.capture.and_then(|capture| captures.insert(capture, *id)) {
-            report(format!("holds {other} and {id} were captured by one posting"));
+        if let Some(other) = hold
+            .capture
+            .and_then(|capture| captures.insert(capture, *id))
+        {
+            report(format!(
+                "holds {other} and {id} were captured by one posting"
+            ));
         }
     }
     for (number, account) in &ledger.accounts {
         let sum = held.get(number.as_str()).copied().unwrap_or_default();
         if sum != i128::from(account.held_minor) {
-            report(format!("account {number} holds {} and its open holds sum to {sum}", account.held_minor));
+            report(format!(
+                "account {number} holds {} and its open holds sum to {sum}",
+                account.held_minor
+            ));
         }
     }
 }
 
 /// Exactly the captured holds have a posting, from the same account and for at most the held amount.
 fn has_valid_capture(ledger: &Ledger, hold: &Hold) -> bool {
-    let Some(capture) = hold.capture else { return hold.state != "captured" };
+    let Some(capture) = hold.capture else {
+        return hold.state != "captured";
+    };
     hold.state == "captured"
         && ledger.postings.get(&capture).is_some_and(|posting| {
             matches!(posting.kind.as_str(), "transfer" | "transfer_out")
@@ -74,7 +92,9 @@ pub(super) fn reconcile(
     for (key, operation) in &journal.operations {
         let outcome = operation.outcome();
         let violated = match &operation.request {
-            Request::Hold { account, amount, .. } => {
+            Request::Hold {
+                account, amount, ..
+            } => {
                 let matches = keys.get(key.as_str()).map_or(&[][..], Vec::as_slice);
                 let matches_request = |hold: &Hold| {
                     hold.account == *account
@@ -89,7 +109,10 @@ pub(super) fn reconcile(
             _ => None,
         };
         if let Some(rule) = violated {
-            let message = format!("{key} requested {:?} with outcome {outcome:?}", operation.request);
+            let message = format!(
+                "{key} requested {:?} with outcome {outcome:?}",
+                operation.request
+            );
             violations.add(rule, Some(&operation.unit), message);
         }
     }
@@ -115,11 +138,19 @@ fn check_placement(
 
 /// The rule violated by an acknowledged capture or release, if any.
 fn check_completion(all: &[Ledger], hold: &str, outcome: &Outcome<Receipt>) -> Option<Rule> {
-    let Outcome::Acknowledged(receipt) = outcome else { return None };
+    let Outcome::Acknowledged(receipt) = outcome else {
+        return None;
+    };
     let id = hold.parse::<Uuid>().ok();
     let hold = id.and_then(|id| all.iter().find_map(|ledger| ledger.holds.get(&id)));
-    let Some(hold) = hold else { return Some(Rule::AcknowledgedMissing) };
-    let expected_state = if receipt.posting.is_some() { "captured" } else { "released" };
+    let Some(hold) = hold else {
+        return Some(Rule::AcknowledgedMissing);
+    };
+    let expected_state = if receipt.posting.is_some() {
+        "captured"
+    } else {
+        "released"
+    };
     let paid = hold.capture.map(|capture| capture.to_string());
     (hold.state != expected_state || paid != receipt.posting).then_some(Rule::Altered)
 }

@@ -10,8 +10,12 @@ pub(super) fn check(all: &[Ledger], violations: &mut Violations) {
     let mut first_seen = BTreeMap::new();
     for ledger in all {
         for (number, account) in &ledger.accounts {
-            let Some(legacy_number) = &account.legacy_number else { continue };
-            let (first, unit) = *first_seen.entry(legacy_number).or_insert((number, &ledger.unit));
+            let Some(legacy_number) = &account.legacy_number else {
+                continue;
+            };
+            let (first, unit) = *first_seen
+                .entry(legacy_number)
+                .or_insert((number, &ledger.unit));
             if first != number {
                 let message = format!(
                     "legacy account {legacy_number} was imported as {number}, and as {first} in {unit}"

@@ -14,7 +14,9 @@ pub(super) fn check(all: &[Ledger], violations: &mut Violations) {
         for (posting, payment) in &ledger.incoming {
             let mut duplicate = None;
             for reference in references(payment) {
-                if let Some((other, unit)) = credits.insert(reference.clone(), (posting, &ledger.unit)) {
+                if let Some((other, unit)) =
+                    credits.insert(reference.clone(), (posting, &ledger.unit))
+                {
                     duplicate = Some(format!(
                         "{reference} was credited by posting {posting}, and by {other} in {unit}"
                     ));
@@ -30,13 +32,20 @@ pub(super) fn check(all: &[Ledger], violations: &mut Violations) {
 
 fn references(payment: &IncomingPayment) -> BTreeSet<String> {
     let transaction = payment.transaction_id.trim();
-    let by_bank =
-        payment.bank_ids.iter().map(|bank| format!("TxId {transaction:?} of bank {:?}", institution(bank)));
-    let by_uetr = payment.uetr.iter().map(|uetr| format!("UETR {}", uetr.to_lowercase()));
+    let by_bank = payment
+        .bank_ids
+        .iter()
+        .map(|bank| format!("TxId {transaction:?} of bank {:?}", institution(bank)));
+    let by_uetr = payment
+        .uetr
+        .iter()
+        .map(|uetr| format!("UETR {}", uetr.to_lowercase()));
     by_bank.chain(by_uetr).collect()
 }
 
 /// Removes the branch code of a head office from a BIC (ISO 9362).
 fn institution(bank: &str) -> &str {
-    bank.strip_suffix("XXX").filter(|bic| bic.len() == 8).unwrap_or(bank)
+    bank.strip_suffix("XXX")
+        .filter(|bic| bic.len() == 8)
+        .unwrap_or(bank)
 }

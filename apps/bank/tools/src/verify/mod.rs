@@ -44,7 +44,11 @@ const SETTLE_DEFAULT: Duration = Duration::from_secs(60);
 
 impl Default for Options {
     fn default() -> Self {
-        Self { lost: BTreeSet::new(), complete_history: false, settle: SETTLE_DEFAULT }
+        Self {
+            lost: BTreeSet::new(),
+            complete_history: false,
+            settle: SETTLE_DEFAULT,
+        }
     }
 }
 
@@ -66,9 +70,15 @@ pub async fn verify(
     // Concurrently, so that no message is likely to be both sent and applied between two of them.
     try_join_all(primaries.iter().map(source::Primary::begin_snapshot)).await?;
     for primary in &primaries {
-        progress(&format!("reading the ledger of {} in {}", primary.unit, primary.dc));
+        progress(&format!(
+            "reading the ledger of {} in {}",
+            primary.unit, primary.dc
+        ));
         let ledger = snapshot::read(primary).await?;
-        units.insert(primary.unit.clone(), ledger.report(primary.dc.clone(), primary.epoch));
+        units.insert(
+            primary.unit.clone(),
+            ledger.report(primary.dc.clone(), primary.epoch),
+        );
         all.push(ledger);
     }
     progress("checking");
@@ -76,8 +86,13 @@ pub async fn verify(
     for ledger in &all {
         double_entry::check_ownership(ledger, &mut violations);
     }
-    let journal =
-        check(&family::merge(all), journal, &options.lost, options.complete_history, &mut violations);
+    let journal = check(
+        &family::merge(all),
+        journal,
+        &options.lost,
+        options.complete_history,
+        &mut violations,
+    );
     Ok(Report {
         units,
         journal,

@@ -25,7 +25,9 @@ fn by_key(all: &[Ledger], normalize: fn(&str) -> &str) -> HashMap<&str, Vec<Loca
     for ledger in all {
         for (id, posting) in &ledger.postings {
             if let Some(key) = &posting.key {
-                keys.entry(normalize(key)).or_default().push((ledger, *id, posting));
+                keys.entry(normalize(key))
+                    .or_default()
+                    .push((ledger, *id, posting));
             }
         }
     }
@@ -34,10 +36,19 @@ fn by_key(all: &[Ledger], normalize: fn(&str) -> &str) -> HashMap<&str, Vec<Loca
 
 /// Checks that each caller's key has at most one posting. Needs no journal.
 pub(super) fn check_keys(all: &[Ledger], violations: &mut Violations) {
-    for (key, matches) in by_key(all, |stored| stored).into_iter().filter(|(_, matches)| matches.len() > 1) {
-        let locations =
-            matches.iter().map(|(ledger, id, _)| format!("{id} in {}", ledger.unit)).collect::<Vec<_>>();
-        let message = format!("key {key} has {} postings: {}", matches.len(), locations.join(", "));
+    for (key, matches) in by_key(all, |stored| stored)
+        .into_iter()
+        .filter(|(_, matches)| matches.len() > 1)
+    {
+        let locations = matches
+            .iter()
+            .map(|(ledger, id, _)| format!("{id} in {}", ledger.unit))
+            .collect::<Vec<_>>();
+        let message = format!(
+            "key {key} has {} postings: {}",
+            matches.len(),
+            locations.join(", ")
+        );
         violations.add(Rule::Duplicated, Some(&matches[0].0.unit), message);
     }
 }
@@ -52,7 +63,10 @@ pub(super) fn check(
 ) -> JournalReport {
     let keys = by_key(all, client_key);
     let lost: BTreeSet<&str> = lost.iter().map(|key| client_key(key)).collect();
-    let mut report = JournalReport { loads: journal.loads, ..JournalReport::default() };
+    let mut report = JournalReport {
+        loads: journal.loads,
+        ..JournalReport::default()
+    };
     let mut receipts = HashMap::<String, &str>::new();
     for (key, operation) in &journal.operations {
         if operation.request.moves_money() {
@@ -67,10 +81,14 @@ pub(super) fn check(
                 continue;
             }
             check_payment(all, key, operation, matches, &mut report, violations);
-            if let Outcome::Acknowledged(Receipt { posting: Some(posting), .. }) = operation.outcome()
+            if let Outcome::Acknowledged(Receipt {
+                posting: Some(posting),
+                ..
+            }) = operation.outcome()
                 && let Some(other) = receipts.insert(posting.clone(), key)
             {
-                let message = format!("{key} and {other} were both acknowledged with posting {posting}");
+                let message =
+                    format!("{key} and {other} were both acknowledged with posting {posting}");
                 violations.add(Rule::Duplicated, Some(&operation.unit), message);
             }
         }
@@ -94,10 +112,15 @@ fn check_payment(
     report.operations += 1;
     match (operation.outcome(), matches) {
         // The recall was accepted, but the payee's unit no longer had the funds.
-        (Outcome::Acknowledged(receipt), []) if is_rejected_recall(all, &receipt) => report.acknowledged += 1,
+        (Outcome::Acknowledged(receipt), []) if is_rejected_recall(all, &receipt) => {
+            report.acknowledged += 1
+        }
         (Outcome::Acknowledged(receipt), []) => {
             let posting = receipt.posting.unwrap_or_default();
-            let message = format!("{key} was acknowledged with posting {posting}: {:?}", operation.request);
+            let message = format!(
+                "{key} was acknowledged with posting {posting}: {:?}",
+                operation.request
+            );
             violations.add(Rule::AcknowledgedMissing, unit, message);
         }
         (Outcome::Acknowledged(receipt), [(_, id, posting), ..]) => {
@@ -105,8 +128,10 @@ fn check_payment(
             let left = matches!(posting.kind.as_str(), "transfer_out" | "payment_out");
             report.returned += u64::from(left && posting.state == "reversed");
             if receipt.posting != Some(id.to_string()) {
-                let message =
-                    format!("{key} was acknowledged with posting {:?} and is {id}", receipt.posting);
+                let message = format!(
+                    "{key} was acknowledged with posting {:?} and is {id}",
+                    receipt.posting
+                );
                 violations.add(Rule::Altered, unit, message);
             }
         }
@@ -123,13 +148,17 @@ fn check_payment(
     }
     for (ledger, id, posting) in matches {
         if let Err(difference) = compare(all, operation, posting) {
-            let message =
-                format!("{key} requested {:?} and posting {id} differs: {difference}", operation.request);
+            let message = format!(
+                "{key} requested {:?} and posting {id} differs: {difference}",
+                operation.request
+            );
             violations.add(Rule::Altered, Some(&ledger.unit), message);
         }
         // An upgrade or a split may have replaced the unit since the request.
         if ledger.unit != operation.unit
-            && all.iter().any(|it| it.unit == operation.unit && it.family.is_none())
+            && all
+                .iter()
+                .any(|it| it.unit == operation.unit && it.family.is_none())
         {
             let message = format!("{key} was for {} and posting {id} is here", operation.unit);
             violations.add(Rule::Misplaced, Some(&ledger.unit), message);
@@ -138,7 +167,10 @@ fn check_payment(
 }
 
 fn is_rejected_recall(all: &[Ledger], receipt: &Receipt) -> bool {
-    let id = receipt.posting.as_ref().and_then(|id| id.parse::<Uuid>().ok());
+    let id = receipt
+        .posting
+        .as_ref()
+        .and_then(|id| id.parse::<Uuid>().ok());
     let state = id.and_then(|id| all.iter().find_map(|ledger| ledger.recalls.get(&id)));
     receipt.in_transit && state.is_some_and(|state| state == "rejected")
 }
@@ -146,45 +178,89 @@ fn is_rejected_recall(all: &[Ledger], receipt: &Receipt) -> bool {
 /// Compares a posting with its request.
 fn compare(all: &[Ledger], operation: &Operation, posting: &Posting) -> Result<(), String> {
     let differs = |message: &str, expected: &str, actual: &str| {
-        if expected == actual { Ok(()) } else { Err(format!("{message} {actual} instead of {expected}")) }
+        if expected == actual {
+            Ok(())
+        } else {
+            Err(format!("{message} {actual} instead of {expected}"))
+        }
     };
     let amount = |amount: &Money| {
-        differs("amount", &amount.minor.to_string(), &posting.amount_minor.to_string())?;
+        differs(
+            "amount",
+            &amount.minor.to_string(),
+            &posting.amount_minor.to_string(),
+        )?;
         differs("currency", amount.currency.code(), &posting.currency)
     };
     match &operation.request {
-        Request::Deposit { account, amount: expected } => {
+        Request::Deposit {
+            account,
+            amount: expected,
+        } => {
             differs("kind", "deposit", &posting.kind)?;
             differs("account", account, &posting.account)?;
             amount(expected)
         }
-        Request::Withdrawal { account, amount: expected } => {
+        Request::Withdrawal {
+            account,
+            amount: expected,
+        } => {
             differs("kind", "withdrawal", &posting.kind)?;
             differs("account", account, &posting.account)?;
             amount(expected)
         }
-        Request::Transfer { from, to, amount: expected }
-        | Request::Capture { account: from, to, amount: expected, .. } => {
+        Request::Transfer {
+            from,
+            to,
+            amount: expected,
+        }
+        | Request::Capture {
+            account: from,
+            to,
+            amount: expected,
+            ..
+        } => {
             let (payer, payee) = (owner(all, from), owner(all, to));
             // Within a family, the kind depends on whether the transfer preceded the split.
-            let was_split =
-                payer.is_some_and(|index| all[index].family.is_some()) && posting.kind == "transfer_out";
-            let kind = if payer == payee && !was_split { "transfer" } else { "transfer_out" };
+            let was_split = payer.is_some_and(|index| all[index].family.is_some())
+                && posting.kind == "transfer_out";
+            let kind = if payer == payee && !was_split {
+                "transfer"
+            } else {
+                "transfer_out"
+            };
             differs("kind", kind, &posting.kind)?;
             differs("payer", from, &posting.account)?;
-            differs("payee", to, posting.to_account.as_deref().unwrap_or("(none)"))?;
+            differs(
+                "payee",
+                to,
+                posting.to_account.as_deref().unwrap_or("(none)"),
+            )?;
             amount(expected)
         }
-        Request::Payment { from, to, amount: expected } => {
+        Request::Payment {
+            from,
+            to,
+            amount: expected,
+        } => {
             differs("kind", "payment_out", &posting.kind)?;
             differs("payer", from, &posting.account)?;
             let payee = format!("{}/{to}", counterparty::CODE);
-            differs("payee", &payee, posting.to_account.as_deref().unwrap_or("(none)"))?;
+            differs(
+                "payee",
+                &payee,
+                posting.to_account.as_deref().unwrap_or("(none)"),
+            )?;
             amount(expected)
         }
-        Request::Reversal { posting: expected, .. } => {
+        Request::Reversal {
+            posting: expected, ..
+        } => {
             differs("kind", "reversal", &posting.kind)?;
-            let actual = posting.reverses.map(|id| id.to_string()).unwrap_or_default();
+            let actual = posting
+                .reverses
+                .map(|id| id.to_string())
+                .unwrap_or_default();
             differs("reversed posting", expected, &actual)
         }
         _ => Ok(()),
@@ -194,11 +270,17 @@ fn compare(all: &[Ledger], operation: &Operation, posting: &Posting) -> Result<(
 /// Index of the unit that owns an account's slot.
 fn owner(all: &[Ledger], account: &str) -> Option<usize> {
     let slot = account.parse::<AccountNumber>().ok()?.slot();
-    all.iter().position(|ledger| ledger.slots.iter().any(|range| range.contains(slot)))
+    all.iter()
+        .position(|ledger| ledger.slots.iter().any(|range| range.contains(slot)))
 }
 
 /// Checks that acknowledged customers and accounts exist and, with a complete history, that no others do.
-fn check_accounts(all: &[Ledger], journal: &Journal, complete_history: bool, violations: &mut Violations) {
+fn check_accounts(
+    all: &[Ledger],
+    journal: &Journal,
+    complete_history: bool,
+    violations: &mut Violations,
+) {
     let mut customers = BTreeSet::<&str>::new();
     // Account openings that may have been executed, by customer.
     let mut openings = BTreeMap::<&str, usize>::new();
@@ -227,9 +309,16 @@ fn check_accounts(all: &[Ledger], journal: &Journal, complete_history: bool, vio
         return;
     }
     for ledger in all {
-        let unexpected = ledger.customers.iter().filter(|customer| !customers.contains(customer.as_str()));
+        let unexpected = ledger
+            .customers
+            .iter()
+            .filter(|customer| !customers.contains(customer.as_str()));
         for customer in unexpected.filter(|customer| !customer.starts_with(SMOKE_TEST_CUSTOMER)) {
-            violations.add(Rule::NotInJournal, Some(&ledger.unit), format!("customer {customer}"));
+            violations.add(
+                Rule::NotInJournal,
+                Some(&ledger.unit),
+                format!("customer {customer}"),
+            );
         }
         for (number, account) in &ledger.accounts {
             if account.customer.starts_with(SMOKE_TEST_CUSTOMER) {
@@ -237,7 +326,11 @@ fn check_accounts(all: &[Ledger], journal: &Journal, complete_history: bool, vio
             }
             match openings.get_mut(account.customer.as_str()) {
                 Some(left) if *left > 0 => *left -= 1,
-                _ => violations.add(Rule::NotInJournal, Some(&ledger.unit), format!("account {number}")),
+                _ => violations.add(
+                    Rule::NotInJournal,
+                    Some(&ledger.unit),
+                    format!("account {number}"),
+                ),
             }
         }
     }
@@ -250,7 +343,14 @@ fn check_account(
     receipt: &Receipt,
     violations: &mut Violations,
 ) {
-    let Request::OpenAccount { customer, currency, limit_minor } = &operation.request else { return };
+    let Request::OpenAccount {
+        customer,
+        currency,
+        limit_minor,
+    } = &operation.request
+    else {
+        return;
+    };
     let number = receipt.account.clone().unwrap_or_default();
     let Some(account) = all.iter().find_map(|ledger| ledger.accounts.get(&number)) else {
         let message = format!("{key}: account {number} was acknowledged");
@@ -275,7 +375,8 @@ fn check_unexplained(all: &[Ledger], journal: &Journal, violations: &mut Violati
                 // The transfer and clearing checks match these with their origin.
                 (
                     None,
-                    "transfer_in" | "transit_return" | "payment_settled" | "payment_return" | "payment_in",
+                    "transfer_in" | "transit_return" | "payment_settled" | "payment_return"
+                    | "payment_in",
                 ) => true,
                 // A recall from another unit, which is checked there.
                 (None, "reversal") => {

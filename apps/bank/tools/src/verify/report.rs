@@ -105,8 +105,9 @@ pub(super) struct Violations {
 impl Violations {
     /// Counts a payment in transit as backlog if it is recent, and otherwise as a violation.
     pub(super) fn add_unsettled(&mut self, posting: Uuid, unit: &UnitId, message: String) {
-        let age =
-            posting.get_timestamp().map(|sent| Timestamp::now().as_second() - sent.to_unix().0.cast_signed());
+        let age = posting
+            .get_timestamp()
+            .map(|sent| Timestamp::now().as_second() - sent.to_unix().0.cast_signed());
         if age.is_some_and(|age| age < BACKLOG_AGE_MAX_S) {
             self.backlog += 1;
         } else {
@@ -116,8 +117,18 @@ impl Violations {
 
     pub(crate) fn add(&mut self, rule: Rule, unit: Option<&UnitId>, message: impl Into<String>) {
         self.count += 1;
-        if self.listed.iter().filter(|violation| violation.rule == rule).count() < LISTED_PER_RULE {
-            self.listed.push(Violation { rule, unit: unit.cloned(), message: message.into() });
+        if self
+            .listed
+            .iter()
+            .filter(|violation| violation.rule == rule)
+            .count()
+            < LISTED_PER_RULE
+        {
+            self.listed.push(Violation {
+                rule,
+                unit: unit.cloned(),
+                message: message.into(),
+            });
         }
     }
 }

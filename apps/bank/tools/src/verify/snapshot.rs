@@ -148,15 +148,18 @@ pub(super) struct Message {
 impl Ledger {
     /// All entries with their postings.
     pub(super) fn entries(&self) -> impl Iterator<Item = (&Uuid, &Entry)> {
-        let attached =
-            self.postings.iter().flat_map(|(id, posting)| posting.entries.iter().map(move |e| (id, e)));
+        let attached = self
+            .postings
+            .iter()
+            .flat_map(|(id, posting)| posting.entries.iter().map(move |e| (id, e)));
         attached.chain(self.orphans.iter().map(|(id, entry)| (id, entry)))
     }
 
     pub(super) fn report(&self, dc: DcId, epoch: u64) -> UnitReport {
         let mut balances_minor = BTreeMap::new();
         for account in self.accounts.values() {
-            *balances_minor.entry(account.currency.clone()).or_default() += i128::from(account.balance_minor);
+            *balances_minor.entry(account.currency.clone()).or_default() +=
+                i128::from(account.balance_minor);
         }
         UnitReport {
             dc,
@@ -222,12 +225,21 @@ pub(super) async fn read(primary: &Primary) -> Result<Ledger, Failure> {
         return Ok(ledger);
     }
     ledger.family = primary
-        .value("the splits", "SELECT (SELECT id FROM journal_id WHERE EXISTS (SELECT FROM splits))", &[])
+        .value(
+            "the splits",
+            "SELECT (SELECT id FROM journal_id WHERE EXISTS (SELECT FROM splits))",
+            &[],
+        )
         .await?;
-    for_each_row(primary, "customers", "SELECT customer FROM customers", |row| {
-        ledger.customers.insert(row.try_get(0)?);
-        Ok(())
-    })
+    for_each_row(
+        primary,
+        "customers",
+        "SELECT customer FROM customers",
+        |row| {
+            ledger.customers.insert(row.try_get(0)?);
+            Ok(())
+        },
+    )
     .await?;
     let query = "SELECT account, customer, currency::text, limit_minor, balance_minor, held_minor, \
                  CASE WHEN import_id NOT IN (SELECT import_id FROM imports WHERE state IN ('discarded', 'returned')) \
@@ -280,15 +292,30 @@ pub(super) async fn read(primary: &Primary) -> Result<Ledger, Failure> {
         Ok(())
     })
     .await?;
-    for_each_row(primary, "recalls", "SELECT recall, state::text FROM recalls", |row| {
-        ledger.recalls.insert(row.try_get(0)?, row.try_get(1)?);
-        Ok(())
-    })
+    for_each_row(
+        primary,
+        "recalls",
+        "SELECT recall, state::text FROM recalls",
+        |row| {
+            ledger.recalls.insert(row.try_get(0)?, row.try_get(1)?);
+            Ok(())
+        },
+    )
     .await?;
-    for_each_row(primary, "dujiang_outbox", "SELECT message, state::text FROM dujiang_outbox", |row| {
-        ledger.messages.insert(row.try_get(0)?, Message { state: row.try_get(1)? });
-        Ok(())
-    })
+    for_each_row(
+        primary,
+        "dujiang_outbox",
+        "SELECT message, state::text FROM dujiang_outbox",
+        |row| {
+            ledger.messages.insert(
+                row.try_get(0)?,
+                Message {
+                    state: row.try_get(1)?,
+                },
+            );
+            Ok(())
+        },
+    )
     .await?;
     Ok(ledger)
 }
@@ -337,9 +364,17 @@ async fn for_each_row(
     mut visit: impl FnMut(&Row) -> Result<(), tokio_postgres::Error>,
 ) -> Result<(), Failure> {
     let no_parameters: [&(dyn ToSql + Sync); 0] = [];
-    let rows = primary.client.query_raw(query, no_parameters).await.map_err(|e| primary.failed(table, &e))?;
+    let rows = primary
+        .client
+        .query_raw(query, no_parameters)
+        .await
+        .map_err(|e| primary.failed(table, &e))?;
     let mut rows = std::pin::pin!(rows);
-    while let Some(row) = rows.try_next().await.map_err(|e| primary.failed(table, &e))? {
+    while let Some(row) = rows
+        .try_next()
+        .await
+        .map_err(|e| primary.failed(table, &e))?
+    {
         visit(&row).map_err(|e| primary.failed(table, &e))?;
     }
     Ok(())

@@ -60,12 +60,20 @@ impl UnitSource {
 impl Server {
     fn new((dc, replica): (&DcId, &ReplicaEndpoint)) -> Self {
         let mut config = Config::new();
-        config.host(&replica.host).port(replica.port).dbname(&replica.database).user(&replica.user);
+        config
+            .host(&replica.host)
+            .port(replica.port)
+            .dbname(&replica.database)
+            .user(&replica.user);
         config
             .password(&replica.password.0)
             .application_name("dujiang-verify")
             .connect_timeout(CONNECT_TIMEOUT);
-        Self { dc: dc.clone(), config, identity: replica.certificate.clone() }
+        Self {
+            dc: dc.clone(),
+            config,
+            identity: replica.certificate.clone(),
+        }
     }
 
     /// Opens a session over mutual TLS.
@@ -80,8 +88,15 @@ impl Server {
 }
 
 /// If one of these tables exists, all must.
-const TABLES: [&str; 7] =
-    ["customers", "accounts", "postings", "entries", "holds", "recalls", "dujiang_outbox"];
+const TABLES: [&str; 7] = [
+    "customers",
+    "accounts",
+    "postings",
+    "entries",
+    "holds",
+    "recalls",
+    "dujiang_outbox",
+];
 
 /// Counts undelivered messages, and payments to which the simulated counterparty will still respond.
 const PENDING: &str = "
@@ -121,23 +136,26 @@ impl Primary {
     pub(crate) async fn begin_snapshot(&self) -> Result<(), Failure> {
         // The snapshot is taken by the first query, not by BEGIN.
         self.client
-            .batch_execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SELECT count(*) FROM pg_class")
+            .batch_execute(
+                "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SELECT count(*) FROM pg_class",
+            )
             .await
             .map_err(|e| self.failed("a snapshot", &e))
     }
 
     /// Whether the bank has created its tables, which it does on first use of a unit.
     pub(crate) async fn is_initialized(&self) -> Result<bool, Failure> {
-        let query =
-            "SELECT EXISTS (SELECT FROM unnest($1::text[]) AS name WHERE to_regclass(name) IS NOT NULL)";
-        self.value("the list of tables", query, &[&TABLES.as_slice()]).await
+        let query = "SELECT EXISTS (SELECT FROM unnest($1::text[]) AS name WHERE to_regclass(name) IS NOT NULL)";
+        self.value("the list of tables", query, &[&TABLES.as_slice()])
+            .await
     }
 
     async fn pending(&self) -> Result<i64, Failure> {
         if !self.is_initialized().await? {
             return Ok(0);
         }
-        self.value("pending messages", PENDING, &[&counterparty::CODE]).await
+        self.value("pending messages", PENDING, &[&counterparty::CODE])
+            .await
     }
 }
 
@@ -184,7 +202,9 @@ pub(super) async fn settled_primaries(
 
 pub(crate) type StalePrimaries = Vec<(UnitId, DcId)>;
 
-pub(crate) async fn primaries(sources: &[UnitSource]) -> Result<(Vec<Primary>, StalePrimaries), Failure> {
+pub(crate) async fn primaries(
+    sources: &[UnitSource],
+) -> Result<(Vec<Primary>, StalePrimaries), Failure> {
     let mut connections = Vec::with_capacity(sources.len());
     let mut stale = Vec::new();
     for source in sources {
@@ -193,8 +213,15 @@ pub(crate) async fn primaries(sources: &[UnitSource]) -> Result<(Vec<Primary>, S
         for server in &source.servers {
             match connect(server).await {
                 Ok(Some((client, epoch))) => {
-                    let (unit, slots, dc) = (source.unit.clone(), source.slots.clone(), server.dc.clone());
-                    let this = Primary { unit, slots, dc, epoch, client };
+                    let (unit, slots, dc) =
+                        (source.unit.clone(), source.slots.clone(), server.dc.clone());
+                    let this = Primary {
+                        unit,
+                        slots,
+                        dc,
+                        epoch,
+                        client,
+                    };
                     let (newest, other) = match best.take() {
                         Some(best) if best.epoch > this.epoch => (best, Some(this)),
                         best => (this, best),
@@ -206,7 +233,13 @@ pub(crate) async fn primaries(sources: &[UnitSource]) -> Result<(Vec<Primary>, S
                 Err(error) => reasons.push(format!("{}: {error}", server.dc)),
             }
         }
-        let missing = || Failure::failed(format!("{} has no primary: {}", source.unit, reasons.join(", ")));
+        let missing = || {
+            Failure::failed(format!(
+                "{} has no primary: {}",
+                source.unit,
+                reasons.join(", ")
+            ))
+        };
         connections.push(best.ok_or_else(missing)?);
     }
     Ok((connections, stale))
@@ -215,10 +248,16 @@ pub(crate) async fn primaries(sources: &[UnitSource]) -> Result<(Vec<Primary>, S
 /// A connection and the epoch in the fence; `None` if the server is a standby.
 async fn connect(server: &Server) -> Result<Option<(Client, u64)>, Box<dyn Error + Send + Sync>> {
     let client = server.connect().await?;
-    let standby: bool = client.query_one("SELECT pg_is_in_recovery()", &[]).await?.try_get(0)?;
+    let standby: bool = client
+        .query_one("SELECT pg_is_in_recovery()", &[])
+        .await?
+        .try_get(0)?;
     if standby {
         return Ok(None);
     }
-    let epoch: i64 = client.query_one("SELECT epoch FROM dujiang.fence", &[]).await?.try_get(0)?;
+    let epoch: i64 = client
+        .query_one("SELECT epoch FROM dujiang.fence", &[])
+        .await?
+        .try_get(0)?;
     Ok(Some((client, u64::try_from(epoch).unwrap_or_default())))
 }

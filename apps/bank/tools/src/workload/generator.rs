@@ -43,7 +43,13 @@ impl BankGenerator {
     /// `accounts` lists at least two account numbers per unit.
     pub(super) fn new(seed: u64, mix: Mix, accounts: Vec<Vec<String>>) -> Self {
         let rng = StdRng::seed_from_u64(seed);
-        Self { rng, mix, accounts, reversible: VecDeque::new(), held: VecDeque::new() }
+        Self {
+            rng,
+            mix,
+            accounts,
+            reversible: VecDeque::new(),
+            held: VecDeque::new(),
+        }
     }
 
     fn draw_kind(&mut self) -> Kind {
@@ -69,17 +75,32 @@ impl BankGenerator {
         } else {
             format!("6222-{}", self.rng.random_range(0..EXTERNAL_ACCOUNTS))
         };
-        Request::Payment { from, to, amount: self.amount() }
+        Request::Payment {
+            from,
+            to,
+            amount: self.amount(),
+        }
     }
 
     /// A full or partial capture in favor of a random account.
     fn capture(&mut self, (account, hold, held_minor): OpenHold) -> Request {
         let unit = self.rng.random_range(0..self.accounts.len());
-        let others: Vec<&String> = self.accounts[unit].iter().filter(|other| **other != account).collect();
+        let others: Vec<&String> = self.accounts[unit]
+            .iter()
+            .filter(|other| **other != account)
+            .collect();
         let to = others[self.rng.random_range(0..others.len())].clone();
-        let minor =
-            if self.rng.random_bool(0.5) { held_minor } else { self.rng.random_range(1..=held_minor) };
-        Request::Capture { account, hold, to, amount: Money::new(minor, Currency::CNY) }
+        let minor = if self.rng.random_bool(0.5) {
+            held_minor
+        } else {
+            self.rng.random_range(1..=held_minor)
+        };
+        Request::Capture {
+            account,
+            hold,
+            to,
+            amount: Money::new(minor, Currency::CNY),
+        }
     }
 }
 
@@ -98,22 +119,41 @@ impl Generator<Request> for BankGenerator {
         let account = self.accounts[unit][at].clone();
         let request = match self.draw_kind() {
             Kind::Across if self.accounts.len() > 1 => {
-                let other = (unit + self.rng.random_range(1..self.accounts.len())) % self.accounts.len();
+                let other =
+                    (unit + self.rng.random_range(1..self.accounts.len())) % self.accounts.len();
                 let to = self.rng.random_range(0..self.accounts[other].len());
                 let to = self.accounts[other][to].clone();
-                Request::Transfer { from: account, to, amount: self.amount() }
+                Request::Transfer {
+                    from: account,
+                    to,
+                    amount: self.amount(),
+                }
             }
             Kind::Payment => self.payment(account),
-            Kind::Deposit => Request::Deposit { account, amount: self.amount() },
-            Kind::Withdrawal => Request::Withdrawal { account, amount: self.amount() },
+            Kind::Deposit => Request::Deposit {
+                account,
+                amount: self.amount(),
+            },
+            Kind::Withdrawal => Request::Withdrawal {
+                account,
+                amount: self.amount(),
+            },
             Kind::Read => Request::Balance { account },
             Kind::Reversal if !self.reversible.is_empty() => {
                 let (account, posting) = self.reversible.pop_front().unwrap_or_default();
                 Request::Reversal { account, posting }
             }
             Kind::Hold => {
-                let seconds = if self.rng.random_ratio(1, SHORT_EVERY) { HELD_SHORT_S } else { HELD_S };
-                Request::Hold { account, amount: self.amount(), seconds }
+                let seconds = if self.rng.random_ratio(1, SHORT_EVERY) {
+                    HELD_SHORT_S
+                } else {
+                    HELD_S
+                };
+                Request::Hold {
+                    account,
+                    amount: self.amount(),
+                    seconds,
+                }
             }
             Kind::Capture if !self.held.is_empty() => {
                 let held = self.held.pop_front().unwrap_or_default();
@@ -127,10 +167,17 @@ impl Generator<Request> for BankGenerator {
             _ => {
                 let step = self.rng.random_range(1..self.accounts[unit].len());
                 let to = self.accounts[unit][(at + step) % self.accounts[unit].len()].clone();
-                Request::Transfer { from: account, to, amount: self.amount() }
+                Request::Transfer {
+                    from: account,
+                    to,
+                    amount: self.amount(),
+                }
             }
         };
-        ClientRequest { request, gateway_index: at }
+        ClientRequest {
+            request,
+            gateway_index: at,
+        }
     }
 
     fn acknowledged(&mut self, request: Request, receipt: Receipt) {
@@ -140,7 +187,9 @@ impl Generator<Request> for BankGenerator {
                     remember(&mut self.reversible, (from, posting));
                 }
             }
-            Request::Hold { account, amount, .. } => {
+            Request::Hold {
+                account, amount, ..
+            } => {
                 if let Some(hold) = receipt.hold {
                     remember(&mut self.held, (account, hold, amount.minor));
                 }
@@ -157,7 +206,9 @@ mod tests {
     use super::*;
 
     fn accounts() -> Vec<Vec<String>> {
-        (0..3).map(|unit| (0..4).map(|n| format!("{unit}{n}")).collect()).collect()
+        (0..3)
+            .map(|unit| (0..4).map(|n| format!("{unit}{n}")).collect())
+            .collect()
     }
 
     #[test]
@@ -182,7 +233,9 @@ mod tests {
                 Request::Hold { .. } => holds += 1,
                 Request::Withdrawal { .. } => withdrawals += 1,
                 Request::Payment { to, .. } => {
-                    *ends.entry(counterparty::expected_outcome(&to).state()).or_default() += 1;
+                    *ends
+                        .entry(counterparty::expected_outcome(&to).state())
+                        .or_default() += 1;
                 }
                 _ => {}
             }
@@ -190,7 +243,10 @@ mod tests {
         // Expected: 43 % intra-unit including fallbacks, 17 % cross-unit, 15 % reads and 6 % interbank.
         assert!((4_000..4_600).contains(&within), "{within}");
         assert!((1_500..1_900).contains(&across), "{across}");
-        assert!((500..700).contains(&ends.values().sum::<u32>()) && ends.len() == 3, "{ends:?}");
+        assert!(
+            (500..700).contains(&ends.values().sum::<u32>()) && ends.len() == 3,
+            "{ends:?}"
+        );
         assert!((1_300..1_700).contains(&reads), "{reads}");
         assert!((600..1_000).contains(&holds), "{holds}");
         assert!((300..500).contains(&withdrawals), "{withdrawals}");
@@ -200,28 +256,61 @@ mod tests {
     fn follows_up_each_acknowledgment_once() {
         let cny = |minor| Money::new(minor, Currency::CNY);
         let mut generator = BankGenerator::new(1, "reversals=1".parse().unwrap(), accounts());
-        let transfer = Request::Transfer { from: "00".into(), to: "01".into(), amount: cny(1) };
-        let receipt = Receipt { posting: Some("p".into()), ..Receipt::default() };
+        let transfer = Request::Transfer {
+            from: "00".into(),
+            to: "01".into(),
+            amount: cny(1),
+        };
+        let receipt = Receipt {
+            posting: Some("p".into()),
+            ..Receipt::default()
+        };
         generator.acknowledged(transfer, receipt);
         assert_eq!(
             generator.generate().request,
-            Request::Reversal { account: "00".into(), posting: "p".into() }
+            Request::Reversal {
+                account: "00".into(),
+                posting: "p".into()
+            }
         );
-        assert!(matches!(generator.generate().request, Request::Transfer { .. }));
+        assert!(matches!(
+            generator.generate().request,
+            Request::Transfer { .. }
+        ));
 
         for mix in ["captures=1".parse().unwrap(), "releases=1".parse().unwrap()] {
             let mut generator = BankGenerator::new(1, mix, accounts());
-            let hold = Request::Hold { account: "00".into(), amount: cny(9), seconds: 1 };
-            let receipt = Receipt { hold: Some("h".into()), ..Receipt::default() };
+            let hold = Request::Hold {
+                account: "00".into(),
+                amount: cny(9),
+                seconds: 1,
+            };
+            let receipt = Receipt {
+                hold: Some("h".into()),
+                ..Receipt::default()
+            };
             generator.acknowledged(hold, receipt);
             match generator.generate().request {
-                Request::Capture { account, hold, to, amount } => {
-                    assert!(account == "00" && hold == "h" && to != "00" && (1..=9).contains(&amount.minor));
+                Request::Capture {
+                    account,
+                    hold,
+                    to,
+                    amount,
+                } => {
+                    assert!(
+                        account == "00"
+                            && hold == "h"
+                            && to != "00"
+                            && (1..=9).contains(&amount.minor)
+                    );
                 }
                 Request::Release { account, hold } => assert!(account == "00" && hold == "h"),
                 other => panic!("{other:?}"),
             }
-            assert!(matches!(generator.generate().request, Request::Transfer { .. }));
+            assert!(matches!(
+                generator.generate().request,
+                Request::Transfer { .. }
+            ));
         }
     }
 }

@@ -39,7 +39,10 @@ impl Mix {
     pub const PAYMENTS: Self = Self([0, 0, 0, 0, 0, 0, 0, 0, 0, 100]);
 
     pub(super) fn weights(&self) -> impl Iterator<Item = (Kind, u32)> {
-        KINDS.iter().zip(self.0).map(|((kind, ..), weight)| (*kind, weight.into()))
+        KINDS
+            .iter()
+            .zip(self.0)
+            .map(|((kind, ..), weight)| (*kind, weight.into()))
     }
 
     pub(super) fn total(&self) -> u32 {
@@ -62,13 +65,24 @@ impl FromStr for Mix {
         let mut mix = Self([0; KINDS.len()]);
         for part in text.split(',') {
             let entry = part.split_once('=').and_then(|(kind, weight)| {
-                names.iter().position(|name| *name == kind).zip(weight.parse().ok())
+                names
+                    .iter()
+                    .position(|name| *name == kind)
+                    .zip(weight.parse().ok())
             });
-            let (index, weight) = entry
-                .ok_or_else(|| format!("{part:?} must be KIND=WEIGHT with one of {}", names.join(", ")))?;
+            let (index, weight) = entry.ok_or_else(|| {
+                format!(
+                    "{part:?} must be KIND=WEIGHT with one of {}",
+                    names.join(", ")
+                )
+            })?;
             mix.0[index] = weight;
         }
-        if mix.total() == 0 { Err("at least one weight must be positive".to_owned()) } else { Ok(mix) }
+        if mix.total() == 0 {
+            Err("at least one weight must be positive".to_owned())
+        } else {
+            Ok(mix)
+        }
     }
 }
 
@@ -79,9 +93,20 @@ mod tests {
     #[test]
     fn parses_weights() {
         let mix: Mix = "within=3,reads=1".parse().unwrap();
-        assert!(mix.weights().filter(|(_, weight)| *weight > 0).eq([(Kind::Read, 1), (Kind::Within, 3)]));
+        assert!(
+            mix.weights()
+                .filter(|(_, weight)| *weight > 0)
+                .eq([(Kind::Read, 1), (Kind::Within, 3)])
+        );
         assert_eq!("within=100".parse(), Ok(Mix::PAYMENTS));
-        for invalid in ["", "within", "within=-1", "gifts=1", "within=1,,", "within=0"] {
+        for invalid in [
+            "",
+            "within",
+            "within=-1",
+            "gifts=1",
+            "within=1,,",
+            "within=0",
+        ] {
             assert!(invalid.parse::<Mix>().is_err(), "{invalid}");
         }
     }

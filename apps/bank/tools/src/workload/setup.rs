@@ -24,22 +24,48 @@ pub async fn start(options: &Options, accounts: u32, mix: Mix) -> Result<Load<Re
     let client = options.client()?;
     // The setup must succeed even if the load's clients give up early.
     let setup = client.fork(RetryPolicy::default())?;
-    let per_unit = (accounts as usize).div_ceil(options.environment.units.len()).max(2);
+    let per_unit = (accounts as usize)
+        .div_ceil(options.environment.units.len())
+        .max(2);
     let mut accounts = Vec::new();
     for customers in client.routing_keys(&options.run, per_unit) {
-        let openings =
-            customers.into_iter().enumerate().map(|(index, customer)| open_funded(&setup, index, customer));
-        accounts.push(stream::iter(openings).buffered(CONCURRENCY).try_collect().await?);
+        let openings = customers
+            .into_iter()
+            .enumerate()
+            .map(|(index, customer)| open_funded(&setup, index, customer));
+        accounts.push(
+            stream::iter(openings)
+                .buffered(CONCURRENCY)
+                .try_collect()
+                .await?,
+        );
     }
-    Ok(Load::spawn(options, client, BankGenerator::new(options.seed, mix, accounts)))
+    Ok(Load::spawn(
+        options,
+        client,
+        BankGenerator::new(options.seed, mix, accounts),
+    ))
 }
 
 async fn open_funded(client: &Client, index: usize, customer: String) -> Result<String, Failure> {
-    let limit_minor = if index.is_multiple_of(OVERDRAFT_EVERY) { -OVERDRAFT_MINOR } else { 0 };
-    let minor = if index % LOW_DEPOSIT_EVERY == 1 { LOW_DEPOSIT_MINOR } else { DEPOSIT_MINOR };
+    let limit_minor = if index.is_multiple_of(OVERDRAFT_EVERY) {
+        -OVERDRAFT_MINOR
+    } else {
+        0
+    };
+    let minor = if index % LOW_DEPOSIT_EVERY == 1 {
+        LOW_DEPOSIT_MINOR
+    } else {
+        DEPOSIT_MINOR
+    };
     let account = open_account(client, index, &customer, limit_minor).await?;
-    let deposit = Request::Deposit { account: account.clone(), amount: Money::new(minor, Currency::CNY) };
-    client.require(&format!("{customer}-deposit"), index, &deposit).await?;
+    let deposit = Request::Deposit {
+        account: account.clone(),
+        amount: Money::new(minor, Currency::CNY),
+    };
+    client
+        .require(&format!("{customer}-deposit"), index, &deposit)
+        .await?;
     Ok(account)
 }
 
@@ -50,10 +76,18 @@ pub(crate) async fn open_account(
     customer: &str,
     limit_minor: i64,
 ) -> Result<String, Failure> {
-    let request = Request::OpenCustomer { customer: customer.to_owned(), name: CUSTOMER_NAME.to_owned() };
-    client.require(&format!("{customer}-open"), gateway_index, &request).await?;
-    let request =
-        Request::OpenAccount { customer: customer.to_owned(), currency: Currency::CNY, limit_minor };
+    let request = Request::OpenCustomer {
+        customer: customer.to_owned(),
+        name: CUSTOMER_NAME.to_owned(),
+    };
+    client
+        .require(&format!("{customer}-open"), gateway_index, &request)
+        .await?;
+    let request = Request::OpenAccount {
+        customer: customer.to_owned(),
+        currency: Currency::CNY,
+        limit_minor,
+    };
     Ok(client
         .require(&format!("{customer}-account"), gateway_index, &request)
         .await?

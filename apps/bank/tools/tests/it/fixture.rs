@@ -40,7 +40,9 @@ const TABLES: &str = "
 pub(crate) const BORDER: u16 = 8_192;
 
 pub(crate) fn account(slot: u16, serial: u64) -> String {
-    AccountNumber::new(Slot::new(slot).unwrap(), serial).unwrap().to_string()
+    AccountNumber::new(Slot::new(slot).unwrap(), serial)
+        .unwrap()
+        .to_string()
 }
 
 pub(crate) fn uuid(number: u32) -> String {
@@ -57,7 +59,11 @@ fn cny(minor: i64) -> Money {
 
 pub(crate) fn server(postgres: &TestPostgres, dc: &str, database: &str) -> Server {
     let dc = DcId::new(dc).unwrap();
-    Server { dc, config: postgres.config(database), identity: postgres.identity() }
+    Server {
+        dc,
+        config: postgres.config(database),
+        identity: postgres.identity(),
+    }
 }
 
 /// Two units with every kind of posting, and the matching journal.
@@ -78,10 +84,19 @@ impl Fixture {
         };
         let (a, b, far) = (&fixture.a, &fixture.b, &fixture.far);
         let operator = fixture.postgres.connect("postgres").await;
-        for (name, content) in [("clean1", fixture.first_unit(a, b, far)), ("clean2", second_unit(a, far))] {
-            operator.execute(&format!("CREATE DATABASE {name}"), &[]).await.unwrap();
+        for (name, content) in [
+            ("clean1", fixture.first_unit(a, b, far)),
+            ("clean2", second_unit(a, far)),
+        ] {
+            operator
+                .execute(&format!("CREATE DATABASE {name}"), &[])
+                .await
+                .unwrap();
             let client = fixture.postgres.connect(name).await;
-            client.batch_execute(&format!("{TABLES}{content}")).await.unwrap();
+            client
+                .batch_execute(&format!("{TABLES}{content}"))
+                .await
+                .unwrap();
         }
         fixture
     }
@@ -122,44 +137,95 @@ impl Fixture {
     }
 
     /// Copies the clean ledgers, runs the injection's SQL in its unit and verifies.
-    pub(crate) async fn check(&self, name: &str, injection: Option<(u8, &str)>, journal: &Journal) -> Report {
+    pub(crate) async fn check(
+        &self,
+        name: &str,
+        injection: Option<(u8, &str)>,
+        journal: &Journal,
+    ) -> Report {
         let operator = self.postgres.connect("postgres").await;
         let mut sources = Vec::new();
         for number in [1, 2] {
             let database = format!("{name}{number}");
             copy(&operator, number, &database).await;
             if let Some((_, sql)) = injection.filter(|(target, _)| *target == number) {
-                let sql = sql.replace("{a}", &self.a).replace("{b}", &self.b).replace("{far}", &self.far);
+                let sql = sql
+                    .replace("{a}", &self.a)
+                    .replace("{b}", &self.b)
+                    .replace("{far}", &self.far);
                 let client = self.postgres.connect(&database).await;
-                client.batch_execute(&sql).await.unwrap_or_else(|e| panic!("{name}: {e:?}"));
+                client
+                    .batch_execute(&sql)
+                    .await
+                    .unwrap_or_else(|e| panic!("{name}: {e:?}"));
             }
             let slots = if number == 1 { "0-8191" } else { "8192-16383" };
             let server = server(&self.postgres, "dc", &database);
             let (unit, slots) = (unit(number), vec![slots.parse().unwrap()]);
-            sources.push(UnitSource { unit, slots, servers: vec![server] });
+            sources.push(UnitSource {
+                unit,
+                slots,
+                servers: vec![server],
+            });
         }
-        let options = Options { complete_history: true, settle: Duration::ZERO, ..Options::default() };
-        verify(&sources, Some(journal), options, |_| {}).await.unwrap()
+        let options = Options {
+            complete_history: true,
+            settle: Duration::ZERO,
+            ..Options::default()
+        };
+        verify(&sources, Some(journal), options, |_| {})
+            .await
+            .unwrap()
     }
 
     pub(crate) fn journal(&self) -> Journal {
-        let transfer =
-            |to: &str, minor| Request::Transfer { from: self.a.clone(), to: to.into(), amount: cny(minor) };
+        let transfer = |to: &str, minor| Request::Transfer {
+            from: self.a.clone(),
+            to: to.into(),
+            amount: cny(minor),
+        };
         let open = |account: &str, limit_minor, customer: &str| {
-            let request =
-                Request::OpenAccount { customer: customer.into(), currency: Currency::CNY, limit_minor };
-            (request, Outcome::Acknowledged(Receipt { account: Some(account.into()), ..Receipt::default() }))
+            let request = Request::OpenAccount {
+                customer: customer.into(),
+                currency: Currency::CNY,
+                limit_minor,
+            };
+            (
+                request,
+                Outcome::Acknowledged(Receipt {
+                    account: Some(account.into()),
+                    ..Receipt::default()
+                }),
+            )
         };
         let customer = |customer: &str| {
-            let request = Request::OpenCustomer { customer: customer.into(), name: "N".into() };
+            let request = Request::OpenCustomer {
+                customer: customer.into(),
+                name: "N".into(),
+            };
             (request, Outcome::Acknowledged(Receipt::default()))
         };
-        let posted =
-            |number| Outcome::Acknowledged(Receipt { posting: Some(uuid(number)), ..Receipt::default() });
-        let unknown = Outcome::Unknown { reason: "reset".into() };
-        let rejected = Outcome::Rejected { code: "account.insufficient_funds".into(), transient: false };
-        let deposit = Request::Deposit { account: self.a.clone(), amount: cny(1000) };
-        let reversal = Request::Reversal { account: self.b.clone(), posting: uuid(2) };
+        let posted = |number| {
+            Outcome::Acknowledged(Receipt {
+                posting: Some(uuid(number)),
+                ..Receipt::default()
+            })
+        };
+        let unknown = Outcome::Unknown {
+            reason: "reset".into(),
+        };
+        let rejected = Outcome::Rejected {
+            code: "account.insufficient_funds".into(),
+            transient: false,
+        };
+        let deposit = Request::Deposit {
+            account: self.a.clone(),
+            amount: cny(1000),
+        };
+        let reversal = Request::Reversal {
+            account: self.b.clone(),
+            posting: uuid(2),
+        };
         let mut journal = Journal::default();
         let mut add = |key: &str, unit_number, (request, outcome): (Request, Outcome<Receipt>)| {
             let (key, unit) = (key.to_owned(), unit(unit_number));
@@ -197,15 +263,45 @@ impl Fixture {
         add("k-far", 2, open(&self.far, 0, "c3"));
         add("k-deposit", 1, (deposit, posted(1)));
         add("k-transfer", 1, (transfer(&self.b, 100), posted(2)));
-        for (key, number, minor) in [("k-held", 20, 30), ("k-let-go", 21, 40), ("k-captured", 22, 250)] {
-            let request = Request::Hold { account: self.a.clone(), amount: cny(minor), seconds: 60 };
-            let receipt = Receipt { hold: Some(uuid(number)), ..Receipt::default() };
+        for (key, number, minor) in [
+            ("k-held", 20, 30),
+            ("k-let-go", 21, 40),
+            ("k-captured", 22, 250),
+        ] {
+            let request = Request::Hold {
+                account: self.a.clone(),
+                amount: cny(minor),
+                seconds: 60,
+            };
+            let receipt = Receipt {
+                hold: Some(uuid(number)),
+                ..Receipt::default()
+            };
             add(key, 1, (request, Outcome::Acknowledged(receipt)));
         }
-        let release = Request::Release { account: self.a.clone(), hold: uuid(21) };
-        add("k-release", 1, (release, Outcome::Acknowledged(Receipt::default())));
+        let release = Request::Release {
+            account: self.a.clone(),
+            hold: uuid(21),
+        };
+        add(
+            "k-release",
+            1,
+            (release, Outcome::Acknowledged(Receipt::default())),
+        );
         let (account, hold, to) = (self.a.clone(), uuid(22), self.far.clone());
-        add("k-out", 1, (Request::Capture { account, hold, to, amount: cny(200) }, posted(3)));
+        add(
+            "k-out",
+            1,
+            (
+                Request::Capture {
+                    account,
+                    hold,
+                    to,
+                    amount: cny(200),
+                },
+                posted(3),
+            ),
+        );
         add("k-reversal", 1, (reversal, unknown.clone()));
         add("k-gone", 1, (transfer(&self.far, 50), posted(5)));
         add("k-rejected", 1, (transfer(&self.b, 999_999), rejected));

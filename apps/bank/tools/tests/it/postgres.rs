@@ -25,8 +25,13 @@ pub(crate) struct TestPostgres {
 impl TestPostgres {
     /// Initializes and starts a server.
     pub(crate) async fn start() -> Self {
-        let dir = tempfile::Builder::new().prefix("dujiang-scratch").tempdir().unwrap();
-        let account = geteuid().is_root().then(|| User::from_name("postgres").unwrap().unwrap());
+        let dir = tempfile::Builder::new()
+            .prefix("dujiang-scratch")
+            .tempdir()
+            .unwrap();
+        let account = geteuid()
+            .is_root()
+            .then(|| User::from_name("postgres").unwrap().unwrap());
         if let Some(user) = &account {
             chown(dir.path(), Some(user.uid), Some(user.gid)).unwrap();
         }
@@ -36,7 +41,10 @@ impl TestPostgres {
             if let Some(user) = &account {
                 command.uid(user.uid.as_raw()).gid(user.gid.as_raw());
             }
-            command.current_dir("/").stdout(Stdio::null()).stderr(Stdio::null());
+            command
+                .current_dir("/")
+                .stdout(Stdio::null())
+                .stderr(Stdio::null());
             command
         };
         let status = command("initdb")
@@ -53,8 +61,16 @@ impl TestPostgres {
         }
         let port = dujiang_service::ports::free_port();
         let mut postgres = command("postgres");
-        postgres.arg("-D").arg(&data).args(["-c", "fsync=off", "-c", "unix_socket_directories="]);
-        postgres.args(["-c", "listen_addresses=127.0.0.1", "-c", &format!("port={port}")]);
+        postgres
+            .arg("-D")
+            .arg(&data)
+            .args(["-c", "fsync=off", "-c", "unix_socket_directories="]);
+        postgres.args([
+            "-c",
+            "listen_addresses=127.0.0.1",
+            "-c",
+            &format!("port={port}"),
+        ]);
         postgres.args([
             "-c",
             "ssl=on",
@@ -63,10 +79,18 @@ impl TestPostgres {
             "-c",
             "ssl_key_file=identity.pem",
         ]);
-        let server = Self { server: postgres.spawn().unwrap(), port, ca, dir };
+        let server = Self {
+            server: postgres.spawn().unwrap(),
+            port,
+            ca,
+            dir,
+        };
         let deadline = Instant::now() + START_TIMEOUT;
         while let Err(error) = server.config("postgres").connect(NoTls).await {
-            assert!(Instant::now() < deadline, "PostgreSQL does not start: {error}");
+            assert!(
+                Instant::now() < deadline,
+                "PostgreSQL does not start: {error}"
+            );
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         server
@@ -75,7 +99,11 @@ impl TestPostgres {
     /// Connection settings for a database.
     pub(crate) fn config(&self, database: &str) -> Config {
         let mut config = Config::new();
-        config.host("127.0.0.1").port(self.port).user("dujiang").dbname(database);
+        config
+            .host("127.0.0.1")
+            .port(self.port)
+            .user("dujiang")
+            .dbname(database);
         config
     }
 
@@ -96,15 +124,26 @@ impl TestPostgres {
 
 impl Drop for TestPostgres {
     fn drop(&mut self) {
-        let _ = kill(Pid::from_raw(self.server.id().cast_signed()), Signal::SIGQUIT);
+        let _ = kill(
+            Pid::from_raw(self.server.id().cast_signed()),
+            Signal::SIGQUIT,
+        );
         let _ = self.server.wait();
     }
 }
 
 fn bin() -> PathBuf {
-    let mut versions: Vec<_> =
-        std::fs::read_dir("/usr/lib/postgresql").unwrap().map(|entry| entry.unwrap().path()).collect();
+    let mut versions: Vec<_> = std::fs::read_dir("/usr/lib/postgresql")
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .collect();
     versions.sort();
-    let matches = versions.into_iter().rev().map(|version| version.join("bin"));
-    matches.into_iter().find(|bin| Path::new(bin).join("postgres").exists()).expect("PostgreSQL is installed")
+    let matches = versions
+        .into_iter()
+        .rev()
+        .map(|version| version.join("bin"));
+    matches
+        .into_iter()
+        .find(|bin| Path::new(bin).join("postgres").exists())
+        .expect("PostgreSQL is installed")
 }

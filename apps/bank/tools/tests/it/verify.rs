@@ -19,7 +19,9 @@ const TRANSFER_AGAIN: &str = "
     UPDATE accounts SET balance_minor = balance_minor + MINOR WHERE account = '{b}';";
 
 fn transfer_again(minor: i64, key: &str) -> String {
-    TRANSFER_AGAIN.replace("MINOR", &minor.to_string()).replace("KEY", &format!("'{key}'"))
+    TRANSFER_AGAIN
+        .replace("MINOR", &minor.to_string())
+        .replace("KEY", &format!("'{key}'"))
 }
 
 /// Name, unit, SQL and the exact set of rules that must be reported.
@@ -28,11 +30,18 @@ fn injections() -> Vec<(&'static str, u8, String, Vec<Rule>)> {
     let set = |table: &str, assignment: &str, condition: &str| {
         format!("UPDATE {table} SET {assignment} WHERE {condition}")
     };
-    let posting =
-        |number, assignment: &str| set("postings", assignment, &format!("posting = '{}'", uuid(number)));
+    let posting = |number, assignment: &str| {
+        set(
+            "postings",
+            assignment,
+            &format!("posting = '{}'", uuid(number)),
+        )
+    };
     let drop_posting = |number| {
         let id = uuid(number);
-        format!("DELETE FROM entries WHERE posting = '{id}'; DELETE FROM postings WHERE posting = '{id}';")
+        format!(
+            "DELETE FROM entries WHERE posting = '{id}'; DELETE FROM postings WHERE posting = '{id}';"
+        )
     };
     vec![
         // A lost commit, as after promoting a lagging replica.
@@ -157,12 +166,33 @@ fn injections() -> Vec<(&'static str, u8, String, Vec<Rule>)> {
 
 /// Further credits beside the fixture's incoming payment, which is in the first unit.
 fn payment_injections() -> Vec<(&'static str, u8, String, Vec<Rule>)> {
-    let credit = |values: &str| format!("INSERT INTO payments_in VALUES ('{}', {values})", uuid(98));
+    let credit =
+        |values: &str| format!("INSERT INTO payments_in VALUES ('{}', {values})", uuid(98));
     vec![
-        ("same_bank", 1, credit("ARRAY['TESTCNBJXXX'], 'x', NULL"), vec![Rule::DuplicatePayment]),
-        ("same_transaction", 2, credit("ARRAY['102651000015'], 'x', 'v'"), vec![Rule::DuplicatePayment]),
-        ("same_uetr", 2, credit("ARRAY['PCBCCNBJ'], 'y', 'U'"), vec![Rule::DuplicatePayment]),
-        ("other_bank", 2, credit("ARRAY['PCBCCNBJ'], 'x', NULL"), vec![]),
+        (
+            "same_bank",
+            1,
+            credit("ARRAY['TESTCNBJXXX'], 'x', NULL"),
+            vec![Rule::DuplicatePayment],
+        ),
+        (
+            "same_transaction",
+            2,
+            credit("ARRAY['102651000015'], 'x', 'v'"),
+            vec![Rule::DuplicatePayment],
+        ),
+        (
+            "same_uetr",
+            2,
+            credit("ARRAY['PCBCCNBJ'], 'y', 'U'"),
+            vec![Rule::DuplicatePayment],
+        ),
+        (
+            "other_bank",
+            2,
+            credit("ARRAY['PCBCCNBJ'], 'x', NULL"),
+            vec![],
+        ),
     ]
 }
 
@@ -172,11 +202,19 @@ fn hold_injections() -> Vec<(&'static str, u8, String, Vec<Rule>)> {
         format!("UPDATE {table} SET {assignment} WHERE {condition}")
     };
     vec![
-        ("held", 1, set("accounts", "held_minor = 0", "account = '{a}'"), vec![Rule::HoldMismatch]),
+        (
+            "held",
+            1,
+            set("accounts", "held_minor = 0", "account = '{a}'"),
+            vec![Rule::HoldMismatch],
+        ),
         (
             "let_go",
             1,
-            format!("UPDATE holds SET state = 'open' WHERE hold = '{}'", uuid(21)),
+            format!(
+                "UPDATE holds SET state = 'open' WHERE hold = '{}'",
+                uuid(21)
+            ),
             vec![Rule::Altered, Rule::HoldMismatch],
         ),
         (
@@ -222,14 +260,30 @@ async fn detects_every_injected_violation() {
     let clean = fixture.check("ok", None, &journal).await;
     assert!(clean.is_clean(), "{:#?}", clean.violations);
     let counted = clean.journal.unwrap();
-    assert_eq!((counted.operations, counted.acknowledged, counted.rejected), (7, 4, 1));
-    assert_eq!((counted.unknown_done, counted.unknown_not_done, counted.returned), (1, 1, 1));
+    assert_eq!(
+        (counted.operations, counted.acknowledged, counted.rejected),
+        (7, 4, 1)
+    );
+    assert_eq!(
+        (
+            counted.unknown_done,
+            counted.unknown_not_done,
+            counted.returned
+        ),
+        (1, 1, 1)
+    );
 
-    for (name, unit, sql, mut expected) in
-        injections().into_iter().chain(hold_injections()).chain(payment_injections())
+    for (name, unit, sql, mut expected) in injections()
+        .into_iter()
+        .chain(hold_injections())
+        .chain(payment_injections())
     {
         let report = fixture.check(name, Some((unit, &sql)), &journal).await;
-        let mut matches: Vec<_> = report.violations.iter().map(|violation| violation.rule).collect();
+        let mut matches: Vec<_> = report
+            .violations
+            .iter()
+            .map(|violation| violation.rule)
+            .collect();
         matches.sort_unstable();
         matches.dedup();
         expected.sort_unstable();
@@ -248,17 +302,33 @@ async fn unknown_operation_may_execute_once() {
 
     let twice = format!("{once} {}", once.replace("0000000099", "0000000098"));
     let report = fixture.check("twice", Some((1, &twice)), &journal).await;
-    assert!(report.violations.iter().any(|violation| violation.rule == Rule::Duplicated));
+    assert!(
+        report
+            .violations
+            .iter()
+            .any(|violation| violation.rule == Rule::Duplicated)
+    );
 }
 
 #[tokio::test]
 async fn fails_without_primary() {
     let postgres = TestPostgres::start().await;
     let server = server(&postgres, "dc", "nothing_here");
-    let sources = [UnitSource { unit: unit(1), slots: vec![], servers: vec![server] }];
-    let options = Options { complete_history: false, settle: Duration::ZERO, ..Options::default() };
+    let sources = [UnitSource {
+        unit: unit(1),
+        slots: vec![],
+        servers: vec![server],
+    }];
+    let options = Options {
+        complete_history: false,
+        settle: Duration::ZERO,
+        ..Options::default()
+    };
     let error = verify(&sources, None, options, |_| {}).await.unwrap_err();
-    assert!(error.to_string().starts_with("unit-1 has no primary"), "{error}");
+    assert!(
+        error.to_string().starts_with("unit-1 has no primary"),
+        "{error}"
+    );
 }
 
 #[tokio::test]
@@ -269,15 +339,33 @@ async fn detects_split_brain() {
     for (dc, epoch) in [("old", 1), ("new", 2)] {
         copy(&operator, 2, dc).await;
         let client = fixture.postgres.connect(dc).await;
-        client.execute("UPDATE dujiang.fence SET epoch = $1", &[&i64::from(epoch)]).await.unwrap();
+        client
+            .execute("UPDATE dujiang.fence SET epoch = $1", &[&i64::from(epoch)])
+            .await
+            .unwrap();
         servers.push(server(&fixture.postgres, dc, dc));
     }
-    let sources = [UnitSource { unit: unit(2), slots: vec!["8192-16383".parse().unwrap()], servers }];
-    let options = Options { complete_history: false, settle: Duration::ZERO, ..Options::default() };
+    let sources = [UnitSource {
+        unit: unit(2),
+        slots: vec!["8192-16383".parse().unwrap()],
+        servers,
+    }];
+    let options = Options {
+        complete_history: false,
+        settle: Duration::ZERO,
+        ..Options::default()
+    };
     let report = verify(&sources, None, options, |_| {}).await.unwrap();
     assert_eq!(report.units[&unit(2)].epoch, 2);
-    let split_brains: Vec<_> = report.violations.iter().filter(|v| v.rule == Rule::SplitBrain).collect();
-    assert!(split_brains.len() == 1 && split_brains[0].message.contains("old"), "{split_brains:?}");
+    let split_brains: Vec<_> = report
+        .violations
+        .iter()
+        .filter(|v| v.rule == Rule::SplitBrain)
+        .collect();
+    assert!(
+        split_brains.len() == 1 && split_brains[0].message.contains("old"),
+        "{split_brains:?}"
+    );
 }
 
 #[tokio::test]
@@ -289,13 +377,30 @@ async fn accepts_uninitialized_unit() {
     let check = async || {
         let slots = vec!["8192-16383".parse().unwrap()];
         let servers = vec![server(&fixture.postgres, "dc", "unused")];
-        let sources = [UnitSource { unit: unit(2), slots, servers }];
-        let options = Options { complete_history: false, settle: Duration::ZERO, ..Options::default() };
+        let sources = [UnitSource {
+            unit: unit(2),
+            slots,
+            servers,
+        }];
+        let options = Options {
+            complete_history: false,
+            settle: Duration::ZERO,
+            ..Options::default()
+        };
         verify(&sources, None, options, |_| {}).await
     };
-    client.batch_execute("DROP TABLE dujiang_outbox").await.unwrap();
+    client
+        .batch_execute("DROP TABLE dujiang_outbox")
+        .await
+        .unwrap();
     assert!(check().await.is_err(), "a partial schema is an error");
-    client.batch_execute("DROP TABLE customers, accounts, postings, entries, holds, recalls").await.unwrap();
+    client
+        .batch_execute("DROP TABLE customers, accounts, postings, entries, holds, recalls")
+        .await
+        .unwrap();
     let report = check().await.unwrap();
-    assert!(report.is_clean() && !report.units[&unit(2)].initialized, "{report:?}");
+    assert!(
+        report.is_clean() && !report.units[&unit(2)].initialized,
+        "{report:?}"
+    );
 }

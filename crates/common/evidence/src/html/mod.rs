@@ -5,7 +5,9 @@ mod timeline;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use self::timeline::number;
-use crate::{Envelope, EnvelopeError, Measurement, Outcome, Report, UnitReport, Verdict, Verification};
+use crate::{
+    Envelope, EnvelopeError, Measurement, Outcome, Report, UnitReport, Verdict, Verification,
+};
 
 const ENVELOPE_START: &str = "<script type=\"application/json\" id=\"envelope\">";
 const ENVELOPE_END: &str = "</script>";
@@ -14,9 +16,14 @@ const ENVELOPE_END: &str = "</script>";
 pub fn page(envelope: &Envelope) -> Result<String, EnvelopeError> {
     let report = envelope.read_unverified()?;
     // An unescaped "<" could end the script element.
-    let json = serde_json::to_string(envelope).map_err(EnvelopeError::Json)?.replace('<', "\\u003c");
-    let versions: Vec<String> =
-        report.versions.iter().map(|(name, version)| format!("{name} {version}")).collect();
+    let json = serde_json::to_string(envelope)
+        .map_err(EnvelopeError::Json)?
+        .replace('<', "\\u003c");
+    let versions: Vec<String> = report
+        .versions
+        .iter()
+        .map(|(name, version)| format!("{name} {version}"))
+        .collect();
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -139,7 +146,10 @@ fn rules(verdicts: &[Verdict]) -> Markup {
 fn verification(result: &Verification) -> Markup {
     let (class, verdict) = match (result.violations, result.lost) {
         (0, 0) => ("good", "no lost, duplicated or spurious writes".to_owned()),
-        (0, lost) => ("bad", format!("{lost} acknowledged writes lost, as listed in the loss manifests")),
+        (0, lost) => (
+            "bad",
+            format!("{lost} acknowledged writes lost, as listed in the loss manifests"),
+        ),
         (violations, _) => ("bad", format!("{violations} violations")),
     };
     html! {
@@ -198,7 +208,12 @@ mod tests {
                 event(260, Layer::Application, "first success"),
             ],
             recovery_ms: [(Layer::Data, 210.0)].into(),
-            requests: Some(Requests { held: 3, longest_hold_ms: 251.5, failed: 0, gateways: 2 }),
+            requests: Some(Requests {
+                held: 3,
+                longest_hold_ms: 251.5,
+                failed: 0,
+                gateways: 2,
+            }),
         };
         let rule = |name: &str, holds, detail: &str| Verdict {
             name: name.to_owned(),
@@ -206,8 +221,12 @@ mod tests {
             unknown: false,
             detail: detail.to_owned(),
         };
-        let measurement =
-            Measurement { name: "outage".to_owned(), value: 12.0, unit: "ms".to_owned(), limit: Some(9.0) };
+        let measurement = Measurement {
+            name: "outage".to_owned(),
+            value: 12.0,
+            unit: "ms".to_owned(),
+            limit: Some(9.0),
+        };
         let verification = Verification {
             acknowledged: 5,
             rejected: 1,
@@ -231,10 +250,17 @@ mod tests {
 
     #[test]
     fn reports_lost_writes() {
-        let verification = full().verification.map(|verification| Verification { lost: 3, ..verification });
-        let report = Report { verification, ..full() };
+        let verification = full().verification.map(|verification| Verification {
+            lost: 3,
+            ..verification
+        });
+        let report = Report {
+            verification,
+            ..full()
+        };
         let page =
-            page(&Envelope::sign(&report, &Signer::generate(SignatureAlgorithm::Ed25519)).unwrap()).unwrap();
+            page(&Envelope::sign(&report, &Signer::generate(SignatureAlgorithm::Ed25519)).unwrap())
+                .unwrap();
         assert!(page.contains("3 acknowledged writes lost") && !page.contains("no lost"));
     }
 

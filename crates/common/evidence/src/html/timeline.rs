@@ -17,15 +17,27 @@ const TICKS: u8 = 6;
 
 /// Renders events, which are sorted by time.
 pub(super) fn render(events: &[TimelineEvent]) -> Markup {
-    let layers = Layer::ALL.into_iter().filter(|layer| events.iter().any(|event| event.layer == *layer));
-    let lanes: Vec<(f64, Layer)> =
-        (0..).map(|lane| (f64::from(lane) + 0.5) * LANE_HEIGHT).zip(layers).collect();
+    let layers = Layer::ALL
+        .into_iter()
+        .filter(|layer| events.iter().any(|event| event.layer == *layer));
+    let lanes: Vec<(f64, Layer)> = (0..)
+        .map(|lane| (f64::from(lane) + 0.5) * LANE_HEIGHT)
+        .zip(layers)
+        .collect();
     let bottom = lanes.last().map_or(0.0, |(y, _)| y + LANE_HEIGHT / 2.0);
-    let end_ms = events.iter().map(|event| event.after_ms).fold(1.0, f64::max);
+    let end_ms = events
+        .iter()
+        .map(|event| event.after_ms)
+        .fold(1.0, f64::max);
     let scale = |ms: f64| (LEFT + ms / end_ms * (RIGHT - LEFT)).round();
-    let ticks = (0..=TICKS).map(|tick| f64::from(tick) * step(end_ms)).filter(|ms| *ms <= end_ms);
+    let ticks = (0..=TICKS)
+        .map(|tick| f64::from(tick) * step(end_ms))
+        .filter(|ms| *ms <= end_ms);
     let markers = |layer: Layer| {
-        let lane = events.iter().enumerate().filter(move |(_, event)| event.layer == layer);
+        let lane = events
+            .iter()
+            .enumerate()
+            .filter(move |(_, event)| event.layer == layer);
         lane.scan(f64::NEG_INFINITY, |x, (index, event)| {
             *x = scale(event.after_ms).max(*x + MARKER_SPACING);
             Some((*x, index, event))
@@ -62,12 +74,20 @@ pub(super) fn render(events: &[TimelineEvent]) -> Markup {
 fn step(end_ms: f64) -> f64 {
     let rough = (end_ms / f64::from(TICKS)).max(f64::MIN_POSITIVE);
     let power = 10_f64.powf(rough.log10().floor());
-    [1.0, 2.0, 5.0].into_iter().find(|factor| factor * power >= rough).unwrap_or(10.0) * power
+    [1.0, 2.0, 5.0]
+        .into_iter()
+        .find(|factor| factor * power >= rough)
+        .unwrap_or(10.0)
+        * power
 }
 
 /// Formats a value with at most one decimal.
 pub(super) fn number(value: f64) -> String {
-    if value.fract().abs() < f64::EPSILON { format!("{value:.0}") } else { format!("{value:.1}") }
+    if value.fract().abs() < f64::EPSILON {
+        format!("{value:.0}")
+    } else {
+        format!("{value:.1}")
+    }
 }
 
 #[cfg(test)]
@@ -76,7 +96,13 @@ mod tests {
 
     #[test]
     fn axis_steps_are_round() {
-        for (end_ms, expected) in [(1.0, 0.2), (60.0, 10.0), (348.0, 100.0), (3137.0, 1000.0), (9e6, 2e6)] {
+        for (end_ms, expected) in [
+            (1.0, 0.2),
+            (60.0, 10.0),
+            (348.0, 100.0),
+            (3137.0, 1000.0),
+            (9e6, 2e6),
+        ] {
             let step = step(end_ms);
             assert!((step - expected).abs() < expected / 1e6, "{end_ms}: {step}");
         }

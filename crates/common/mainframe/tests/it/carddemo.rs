@@ -16,8 +16,8 @@ const EXPORT: &str = "01 R. 05 KIND PIC X. 88 OTHERS VALUE 'C' 'D' 'X'. 05 AT PI
     05 ENTRY REDEFINES BODY. 10 HEAD PIC X(132). 10 AMOUNT PIC S9(9)V99 COMP-3. 10 PIC X(322).";
 
 fn read(name: &str, copybook: &str, options: &CodecOptions) -> Vec<Value> {
-    let dir =
-        std::env::var("DUJIANG_CARDDEMO").expect("DUJIANG_CARDDEMO must name the directory with the files");
+    let dir = std::env::var("DUJIANG_CARDDEMO")
+        .expect("DUJIANG_CARDDEMO must name the directory with the files");
     let bytes = std::fs::read(Path::new(&dir).join(format!("AWS.M2.CARDDEMO.{name}.PS"))).unwrap();
     Dataset::with(copybook, 37, options).round_trip(&bytes)
 }
@@ -35,16 +35,32 @@ fn cents(records: &[Value], pointer: &str) -> Vec<i64> {
 fn reproduces_the_control_totals() {
     let accounts = read("ACCTDATA", ACCOUNT, &CodecOptions::default());
     let transactions = read("DALYTRAN", TRANSACTION, &CodecOptions::default());
-    let export = read("EXPORT.DATA", EXPORT, &selecting(&["KIND=A:ACCOUNT", "KIND=T:ENTRY", "OTHERS:BODY"]));
-    let (balances, amounts) = (cents(&accounts, "/BALANCE"), cents(&transactions, "/AMOUNT"));
+    let export = read(
+        "EXPORT.DATA",
+        EXPORT,
+        &selecting(&["KIND=A:ACCOUNT", "KIND=T:ENTRY", "OTHERS:BODY"]),
+    );
+    let (balances, amounts) = (
+        cents(&accounts, "/BALANCE"),
+        cents(&transactions, "/AMOUNT"),
+    );
     assert_eq!(
-        (balances.iter().sum::<i64>(), cents(&accounts, "/CREDIT").iter().sum::<i64>()),
+        (
+            balances.iter().sum::<i64>(),
+            cents(&accounts, "/CREDIT").iter().sum::<i64>()
+        ),
         (1_226_900, 23_371_100)
     );
-    assert_eq!((amounts.len(), amounts.iter().sum::<i64>()), (300, 10_480_154));
+    assert_eq!(
+        (amounts.len(), amounts.iter().sum::<i64>()),
+        (300, 10_480_154)
+    );
     assert_eq!(cents(&export, "/ENTRY/AMOUNT"), amounts);
     let differences = (1..)
         .zip(balances.iter().zip(cents(&export, "/ACCOUNT/BALANCE")))
         .map(|(id, (old, new))| (id, old - new));
-    assert_eq!(differences.filter(|(_, it)| *it != 0).collect::<Vec<_>>(), [(1, 19_400), (50, 49_200)]);
+    assert_eq!(
+        differences.filter(|(_, it)| *it != 0).collect::<Vec<_>>(),
+        [(1, 19_400), (50, 49_200)]
+    );
 }

@@ -10,14 +10,19 @@ const ENTRY: &str = "(01|05|10|15|66|77|88) (A|B|N|FILLER|)( PIC [SVPXGNZ9$*+.-]
 const VALID_ENTRY: &str = "(05|10) [A-M][A-Z]Q PIC (X|X\\(4\\)|S9V9 COMP-3|9\\(4\\) COMP-5 SYNC|S9 LEADING|N|Z9-|\\$\\$\\.\\$|9P)( OCCURS 2( DEPENDING N)?)?\\.\n|05 COMP-1\\.\n|05 F[A-Z]Q COMP-[12]\\.\n";
 
 fn assert_round_trips(dataset: &Dataset, bytes: &[u8]) {
-    if dataset.text(bytes, OutputFormat::JsonLines).is_ok_and(|(_, rejects)| rejects.is_empty()) {
+    if dataset
+        .text(bytes, OutputFormat::JsonLines)
+        .is_ok_and(|(_, rejects)| rejects.is_empty())
+    {
         dataset.round_trip(bytes);
         dataset.text(bytes, OutputFormat::Csv).unwrap();
     }
 }
 
 fn bytes() -> impl Strategy<Value = Vec<u8>> {
-    let common = select(vec![0x00, 0x01, 0x0C, 0x0E, 0x0F, 0x1D, 0x40, 0x5B, 0xC1, 0xCF, 0xF0, 0xF1, 0xF2]);
+    let common = select(vec![
+        0x00, 0x01, 0x0C, 0x0E, 0x0F, 0x1D, 0x40, 0x5B, 0xC1, 0xCF, 0xF0, 0xF1, 0xF2,
+    ]);
     prop::collection::vec(prop_oneof![9 => common, 1 => any::<u8>()], 2_048)
 }
 
@@ -45,8 +50,10 @@ proptest! {
 
 #[test]
 fn mixed_text_round_trips_with_any_shifts() {
-    let (dataset, alphabet) =
-        (Dataset::with("01 A PIC X(6).", 1388, &CodecOptions::default()), [0x0E, 0x0F, 0x40, 0x5B, 0xCF]);
+    let (dataset, alphabet) = (
+        Dataset::with("01 A PIC X(6).", 1388, &CodecOptions::default()),
+        [0x0E, 0x0F, 0x40, 0x5B, 0xCF],
+    );
     for number in 0..5_usize.pow(6) {
         assert_round_trips(
             &dataset,

@@ -33,29 +33,50 @@ const PICTURES: [&str; 22] = [
     "-Z(4)9V99",
     "------.--",
 ];
-const VALUES: [&str; 7] = ["0.00", "0.05", "-0.50", "7.00", "-123.45", "1000.01", "-99999.99"];
+const VALUES: [&str; 7] = [
+    "0.00",
+    "0.05",
+    "-0.50",
+    "7.00",
+    "-123.45",
+    "1000.01",
+    "-99999.99",
+];
 
 fn output(command: &mut Command) -> Vec<u8> {
     let output = command
         .output()
         .unwrap_or_else(|error| panic!("{command:?}: {error}; run scripts/install-deps test"));
-    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{command:?}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     output.stdout
 }
 
 fn iconv(bytes: &[u8], ccsid: u16) -> Vec<u8> {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, bytes).unwrap();
-    output(Command::new("iconv").args(["-f", "UTF-8", "-t", &format!("IBM{ccsid:03}")]).arg(file.path()))
+    output(
+        Command::new("iconv")
+            .args(["-f", "UTF-8", "-t", &format!("IBM{ccsid:03}")])
+            .arg(file.path()),
+    )
 }
 
 #[test]
 fn numbers_match_gnucobol() {
-    let (dir, mut data, mut statements) = (tempfile::tempdir().unwrap(), String::new(), String::new());
+    let (dir, mut data, mut statements) =
+        (tempfile::tempdir().unwrap(), String::new(), String::new());
     for (index, picture) in PICTURES.iter().enumerate() {
         writeln!(data, "01 G{index}. 05 F{index} PIC {picture}.").unwrap();
         for value in VALUES {
-            writeln!(statements, "MOVE {value} TO F{index}. DISPLAY G{index} WITH NO ADVANCING.").unwrap();
+            writeln!(
+                statements,
+                "MOVE {value} TO F{index}. DISPLAY G{index} WITH NO ADVANCING."
+            )
+            .unwrap();
         }
     }
     let program = format!(
@@ -64,19 +85,35 @@ fn numbers_match_gnucobol() {
     fs::write(dir.path().join("p.cob"), program).unwrap();
     output(
         Command::new("cobc")
-            .args(["-x", "-free", "-fsign=EBCDIC", "-fbinary-size=2-4-8", "p.cob"])
+            .args([
+                "-x",
+                "-free",
+                "-fsign=EBCDIC",
+                "-fbinary-size=2-4-8",
+                "p.cob",
+            ])
             .current_dir(&dir),
     );
     let all = output(&mut Command::new(dir.path().join("p")));
     let mut rest = all.as_slice();
     for picture in PICTURES {
         let dataset = Dataset::new(&format!("01 A PIC {picture}."));
-        let bytes = rest.split_off(..dataset.codec.record_length() * VALUES.len()).unwrap();
+        let bytes = rest
+            .split_off(..dataset.codec.record_length() * VALUES.len())
+            .unwrap();
         // GnuCOBOL writes characters in ASCII.
         let is_text = !picture.contains("COMP") && !picture.contains("BINARY");
-        let records = dataset.round_trip(&if is_text { iconv(bytes, 37) } else { bytes.to_vec() });
+        let records = dataset.round_trip(&if is_text {
+            iconv(bytes, 37)
+        } else {
+            bytes.to_vec()
+        });
         let zeros = if picture.contains("V9(5)") { "000" } else { "" };
-        assert_eq!(records, VALUES.map(|value| json!({"A": format!("{value}{zeros}")})), "{picture}");
+        assert_eq!(
+            records,
+            VALUES.map(|value| json!({"A": format!("{value}{zeros}")})),
+            "{picture}"
+        );
     }
     assert!(rest.is_empty());
 }
@@ -91,8 +128,11 @@ fn text_matches_iconv() {
         };
         let text = format!("Az09 \"{{}}\\/ {own}.");
         let bytes = iconv(text.as_bytes(), ccsid);
-        let dataset =
-            Dataset::with(&format!("01 A PIC X({}).", bytes.len()), ccsid, &CodecOptions::default());
+        let dataset = Dataset::with(
+            &format!("01 A PIC X({}).", bytes.len()),
+            ccsid,
+            &CodecOptions::default(),
+        );
         assert_eq!(dataset.round_trip(&bytes), [json!({"A": text})], "{ccsid}");
     }
 }

@@ -2,7 +2,8 @@
 
 use data_encoding::HEXUPPER;
 use dujiang_mainframe::{
-    CodePage, Codec, CodecOptions, Framing, Layout, OutputFormat, RecordFormat, Reject, decode, encode,
+    CodePage, Codec, CodecOptions, Framing, Layout, OutputFormat, RecordFormat, Reject, decode,
+    encode,
 };
 use serde_json::Value;
 
@@ -15,7 +16,10 @@ pub(crate) fn hex(text: &str) -> Vec<u8> {
 }
 
 pub(crate) fn selecting(rules: &[&str]) -> CodecOptions {
-    CodecOptions { selections: rules.iter().map(ToString::to_string).collect(), ..CodecOptions::default() }
+    CodecOptions {
+        selections: rules.iter().map(ToString::to_string).collect(),
+        ..CodecOptions::default()
+    }
 }
 
 pub(crate) struct Dataset {
@@ -26,9 +30,21 @@ pub(crate) struct Dataset {
 impl Dataset {
     /// Fixed records.
     pub(crate) fn with(copybook: &str, ccsid: u16, options: &CodecOptions) -> Self {
-        let codec = Codec::new(layout(copybook).unwrap(), CodePage::load(ccsid).unwrap(), options).unwrap();
+        let codec = Codec::new(
+            layout(copybook).unwrap(),
+            CodePage::load(ccsid).unwrap(),
+            options,
+        )
+        .unwrap();
         let format = RecordFormat::Fixed(codec.record_length());
-        Self { codec, framing: Framing { format, excludes_header: false, is_little_endian: false } }
+        Self {
+            codec,
+            framing: Framing {
+                format,
+                excludes_header: false,
+                is_little_endian: false,
+            },
+        }
     }
 
     pub(crate) fn new(copybook: &str) -> Self {
@@ -40,17 +56,31 @@ impl Dataset {
         self
     }
 
-    pub(crate) fn text(&self, bytes: &[u8], format: OutputFormat) -> Result<(String, Vec<Reject>), String> {
+    pub(crate) fn text(
+        &self,
+        bytes: &[u8],
+        format: OutputFormat,
+    ) -> Result<(String, Vec<Reject>), String> {
         let (mut out, mut rejects) = (Vec::new(), Vec::new());
-        decode((&self.codec, self.framing), bytes, (format, &mut out), &mut rejects)
-            .map_err(|error| error.to_string())?;
+        decode(
+            (&self.codec, self.framing),
+            bytes,
+            (format, &mut out),
+            &mut rejects,
+        )
+        .map_err(|error| error.to_string())?;
         Ok((String::from_utf8(out).unwrap(), rejects))
     }
 
     pub(crate) fn encode(&self, lines: &str) -> Result<Vec<u8>, String> {
         let mut out = Vec::new();
-        encode((&self.codec, self.framing), lines.as_bytes(), &mut out, &|_| {})
-            .map_err(|error| error.to_string())?;
+        encode(
+            (&self.codec, self.framing),
+            lines.as_bytes(),
+            &mut out,
+            &|_| {},
+        )
+        .map_err(|error| error.to_string())?;
         Ok(out)
     }
 
@@ -59,8 +89,14 @@ impl Dataset {
     pub(crate) fn round_trip(&self, bytes: &[u8]) -> Vec<Value> {
         let (text, rejects) = self.text(bytes, OutputFormat::JsonLines).unwrap();
         assert!(rejects.is_empty(), "{rejects:?}");
-        assert_eq!(self.encode(&text).map(|it| HEXUPPER.encode(&it)), Ok(HEXUPPER.encode(bytes)), "{text}");
-        text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+        assert_eq!(
+            self.encode(&text).map(|it| HEXUPPER.encode(&it)),
+            Ok(HEXUPPER.encode(bytes)),
+            "{text}"
+        );
+        text.lines()
+            .map(|line| serde_json::from_str(line).unwrap())
+            .collect()
     }
 
     #[track_caller]

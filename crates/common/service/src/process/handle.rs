@@ -15,8 +15,8 @@ use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{AccessFlags, Pid, access};
 use rustix::io::Errno as RustixErrno;
 use rustix::process::{
-    PidfdFlags, Resource, Rlimit, WaitId, WaitIdOptions, getpriority_process, getrlimit, pidfd_open, prlimit,
-    setpriority_pgrp, setpriority_process, waitid,
+    PidfdFlags, Resource, Rlimit, WaitId, WaitIdOptions, getpriority_process, getrlimit,
+    pidfd_open, prlimit, setpriority_pgrp, setpriority_process, waitid,
 };
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -90,7 +90,10 @@ fn command_for(spec: &Spec) -> Command {
 /// descriptors.
 fn raise_file_limit(pid: i32) {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    let limit = Rlimit { current: maximum, maximum };
+    let limit = Rlimit {
+        current: maximum,
+        maximum,
+    };
     if let Err(error) = prlimit(rustix::process::Pid::from_raw(pid), Resource::Nofile, limit)
         && error != RustixErrno::SRCH
     {
@@ -186,7 +189,11 @@ impl Process {
     pub fn start(spec: &Spec) -> Result<Self, ProcessError> {
         let fail = |operation: String| {
             let name = spec.name.clone();
-            move |source: io::Error| ProcessError { name, operation, source }
+            move |source: io::Error| ProcessError {
+                name,
+                operation,
+                source,
+            }
         };
         for dir in [files::parent(&spec.log), files::parent(&spec.record)] {
             fs::create_dir_all(dir).map_err(fail(format!("create {}", dir.display())))?;
@@ -194,9 +201,15 @@ impl Process {
         let log = log::open(&spec.log).map_err(fail(format!("open {}", spec.log.display())))?;
         let stderr = log.try_clone().map_err(fail("share the log".to_owned()))?;
         let mut command = command_for(spec);
-        command.args(&spec.args).envs(&spec.env).env(ENV_RECORD, &spec.record).current_dir(&spec.dir);
+        command
+            .args(&spec.args)
+            .envs(&spec.env)
+            .env(ENV_RECORD, &spec.record)
+            .current_dir(&spec.dir);
         command.stdin(Stdio::null()).stdout(log).stderr(stderr);
-        let child = command.spawn().map_err(fail(format!("start {}", spec.program.display())))?;
+        let child = command
+            .spawn()
+            .map_err(fail(format!("start {}", spec.program.display())))?;
         let pid = i32::try_from(child.id()).unwrap_or_default();
         spec.priority.apply(pid);
         raise_file_limit(pid);
@@ -204,7 +217,9 @@ impl Process {
             name: spec.name.clone(),
             pid,
             // An unreaped child has a `/proc` entry even after it exits.
-            start_ticks: proc::stat(pid).map(|stat| stat.start_ticks).unwrap_or_default(),
+            start_ticks: proc::stat(pid)
+                .map(|stat| stat.start_ticks)
+                .unwrap_or_default(),
             fingerprint: spec.fingerprint(),
         });
         let process = watched.map_err(fail("watch it".to_owned()))?;
@@ -220,8 +235,8 @@ impl Process {
     /// because its spec is unknown.
     pub fn adopt(record: &Path) -> io::Result<Option<Self>> {
         if let Some(recorded) = files::read_json::<Record>(record)? {
-            let alive =
-                proc::stat(recorded.pid).is_ok_and(|s| s.is_alive() && s.start_ticks == recorded.start_ticks);
+            let alive = proc::stat(recorded.pid)
+                .is_ok_and(|s| s.is_alive() && s.start_ticks == recorded.start_ticks);
             if alive {
                 return Self::watch(recorded).map(Some);
             }
@@ -229,7 +244,8 @@ impl Process {
         }
         let marker = format!("{ENV_RECORD}={}", record.display());
         for pid in proc::pids()? {
-            let is_group_leader = proc::stat(pid).is_ok_and(|stat| stat.is_alive() && stat.group == pid);
+            let is_group_leader =
+                proc::stat(pid).is_ok_and(|stat| stat.is_alive() && stat.group == pid);
             if is_group_leader && proc::has_env(pid, &marker) {
                 tracing::warn!(pid, record = %record.display(), "killing a process that was started but not recorded");
                 let _ = killpg(Pid::from_raw(pid), Signal::SIGKILL);
@@ -254,7 +270,10 @@ impl Process {
                 });
             }
             Err(RustixErrno::SRCH) => {
-                sender.send_replace(Some(Exit { status: None, signal: None }));
+                sender.send_replace(Some(Exit {
+                    status: None,
+                    signal: None,
+                }));
             }
             Err(error) => return Err(error.into()),
         }
@@ -279,7 +298,11 @@ impl Process {
     /// Waits for the process to exit.
     pub async fn wait(&self) -> Exit {
         let mut exit = self.exit.clone();
-        let status = exit.wait_for(Option::is_some).await.ok().and_then(|exit| *exit);
+        let status = exit
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|exit| *exit);
         match status {
             Some(exit) => exit,
             // The runtime is shutting down.
@@ -289,7 +312,8 @@ impl Process {
 
     /// Signals the process but not its group. Does nothing after its exit.
     pub fn signal(&self, signal: Signal) -> io::Result<()> {
-        let same = proc::stat(self.record.pid).is_ok_and(|stat| stat.start_ticks == self.record.start_ticks);
+        let same = proc::stat(self.record.pid)
+            .is_ok_and(|stat| stat.start_ticks == self.record.start_ticks);
         if self.exited().is_some() || !same {
             return Ok(());
         }
@@ -306,7 +330,8 @@ impl Process {
             operation: operation.to_owned(),
             source,
         };
-        self.signal(Signal::SIGTERM).map_err(|e| fail("send SIGTERM", e))?;
+        self.signal(Signal::SIGTERM)
+            .map_err(|e| fail("send SIGTERM", e))?;
         let result = timeout(grace, self.wait()).await;
         // Children are killed even after a graceful exit.
         self.kill_group().map_err(|e| fail("kill its group", e))?;
@@ -321,8 +346,8 @@ impl Process {
     /// Kills the process group unless its ID was reused, which is only possible after all members have
     /// exited.
     fn kill_group(&self) -> io::Result<()> {
-        let reused =
-            proc::stat(self.record.pid).is_ok_and(|stat| stat.start_ticks != self.record.start_ticks);
+        let reused = proc::stat(self.record.pid)
+            .is_ok_and(|stat| stat.start_ticks != self.record.start_ticks);
         if reused {
             return Ok(());
         }
@@ -343,13 +368,24 @@ async fn wait_for(fd: &AsyncFd<OwnedFd>) -> Exit {
             continue;
         };
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG;
-        match waitid(WaitId::PidFd(std::os::fd::AsFd::as_fd(fd.get_ref())), options) {
+        match waitid(
+            WaitId::PidFd(std::os::fd::AsFd::as_fd(fd.get_ref())),
+            options,
+        ) {
             Ok(Some(status)) => {
-                return Exit { status: status.exit_status(), signal: status.terminating_signal() };
+                return Exit {
+                    status: status.exit_status(),
+                    signal: status.terminating_signal(),
+                };
             }
             Ok(None) => ready.clear_ready(),
             // Only the parent can read the exit status.
-            Err(_) => return Exit { status: None, signal: None },
+            Err(_) => {
+                return Exit {
+                    status: None,
+                    signal: None,
+                };
+            }
         }
     }
 }

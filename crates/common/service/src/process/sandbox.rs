@@ -5,8 +5,15 @@ use std::process::Command;
 
 use nix::unistd::geteuid;
 
-const UNSHARE: [&str; 7] =
-    ["/usr/bin/unshare", "--mount", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"];
+const UNSHARE: [&str; 7] = [
+    "/usr/bin/unshare",
+    "--mount",
+    "--ipc",
+    "--pid",
+    "--fork",
+    "--kill-child",
+    "--mount-proc",
+];
 /// The first process of the namespaces. It hides the directory `$1` except for `$2`, and runs the remaining arguments
 /// in `$3`. When it exits, the kernel kills everything that the program has started.
 const INIT: &str = r#"cd "$2" && mount -t tmpfs -o mode=755 none "$1" && mkdir -p "$2" &&
@@ -14,7 +21,12 @@ const INIT: &str = r#"cd "$2" && mount -t tmpfs -o mode=755 none "$1" && mkdir -
 
 /// Whether this process can create the namespaces.
 pub fn is_available() -> bool {
-    let probe = || Command::new(UNSHARE[0]).args(&UNSHARE[1..]).arg("true").output();
+    let probe = || {
+        Command::new(UNSHARE[0])
+            .args(&UNSHARE[1..])
+            .arg("true")
+            .output()
+    };
     geteuid().is_root() && probe().is_ok_and(|output| output.status.success())
 }
 

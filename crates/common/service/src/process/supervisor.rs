@@ -46,9 +46,17 @@ pub struct ProcessSupervisor {
 impl ProcessSupervisor {
     /// Starts supervising. `client` sends the readiness probes.
     pub fn start(spec: Spec, client: reqwest::Client) -> Self {
-        let (sender, status) = watch::channel(Status { note: "starting".to_owned(), ..Status::default() });
+        let (sender, status) = watch::channel(Status {
+            note: "starting".to_owned(),
+            ..Status::default()
+        });
         let (stop, stops) = mpsc::channel(1);
-        let worker = Worker { spec, client, status: sender, backoff: BACKOFF_MIN };
+        let worker = Worker {
+            spec,
+            client,
+            status: sender,
+            backoff: BACKOFF_MIN,
+        };
         tokio::spawn(worker.run(stops));
         Self { status, stop }
     }
@@ -96,7 +104,11 @@ impl Worker {
                 None => false,
             };
             if exited {
-                tracing::warn!(process = self.spec.name, note = self.status.borrow().note, "process exited");
+                tracing::warn!(
+                    process = self.spec.name,
+                    note = self.status.borrow().note,
+                    "process exited"
+                );
             }
             tokio::select! {
                 () = sleep(self.backoff) => {}
@@ -107,7 +119,11 @@ impl Worker {
     }
 
     /// Stops the process, unless `stop` is `None` because the supervisor was dropped.
-    async fn finish(&self, stop: Option<(Duration, oneshot::Sender<()>)>, process: Option<&Process>) {
+    async fn finish(
+        &self,
+        stop: Option<(Duration, oneshot::Sender<()>)>,
+        process: Option<&Process>,
+    ) {
         let Some((grace, done)) = stop else { return };
         if let Some(process) = process
             && let Err(error) = process.stop(grace).await
@@ -117,7 +133,10 @@ impl Worker {
         if let Err(error) = crate::files::remove_file(&self.spec.record) {
             tracing::warn!(process = self.spec.name, %error, "a process record cannot be removed");
         }
-        self.status.send_replace(Status { note: "stopped".to_owned(), ..Status::default() });
+        self.status.send_replace(Status {
+            note: "stopped".to_owned(),
+            ..Status::default()
+        });
         let _ = done.send(());
     }
 
@@ -168,7 +187,8 @@ impl Worker {
     /// Probes readiness and rotates the log until the process exits.
     async fn monitor(&mut self, process: &Process) {
         let started = Instant::now();
-        self.status.send_modify(|status| status.pid = Some(process.pid()));
+        self.status
+            .send_modify(|status| status.pid = Some(process.pid()));
         let mut rotate = interval(ROTATE_INTERVAL);
         rotate.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let exit = loop {
@@ -212,7 +232,12 @@ impl Worker {
             status.failure.take_if(|_| ready);
             changed
         });
-        sleep(if ready { PROBE_INTERVAL } else { STARTUP_PROBE_INTERVAL }).await;
+        sleep(if ready {
+            PROBE_INTERVAL
+        } else {
+            STARTUP_PROBE_INTERVAL
+        })
+        .await;
     }
 
     async fn rotate(&self) {

@@ -22,13 +22,22 @@ async fn shutdown_closes_listener_and_drains_requests() {
     let handler = move |Extension(ClientAddr(ip))| async move {
         assert_eq!(open.get(), 1);
         trigger.notify_one();
-        wait_for("the listener to close", || std::net::TcpStream::connect(address).is_err()).await;
+        wait_for("the listener to close", || {
+            std::net::TcpStream::connect(address).is_err()
+        })
+        .await;
         ip.to_string()
     };
-    let limits = Limits { drain_timeout: TIMEOUT, ..Limits::DEFAULT };
-    let server =
-        Server::new(Router::new().route("/", get(handler)), limits).with_connection_gauge(gauge.clone());
-    let serving = server.serve(TcpListener::bind(address).await.unwrap(), shutdown.notified());
+    let limits = Limits {
+        drain_timeout: TIMEOUT,
+        ..Limits::DEFAULT
+    };
+    let server = Server::new(Router::new().route("/", get(handler)), limits)
+        .with_connection_gauge(gauge.clone());
+    let serving = server.serve(
+        TcpListener::bind(address).await.unwrap(),
+        shutdown.notified(),
+    );
     let ((), response) = tokio::join!(serving, client().get(format!("http://{address}")).send());
     assert_eq!(response.unwrap().text().await.unwrap(), "127.0.0.1");
     assert_eq!(gauge.get(), 0);
@@ -43,9 +52,19 @@ async fn disconnect_and_max_age_end_stalled_requests() {
             }
             pending::<()>()
         };
-        let limits = Limits { max_age, drain_timeout: Duration::ZERO, ..Limits::DEFAULT };
-        let (address, server) = (free_address(), Server::new(Router::new().route("/", get(handler)), limits));
+        let limits = Limits {
+            max_age,
+            drain_timeout: Duration::ZERO,
+            ..Limits::DEFAULT
+        };
+        let (address, server) = (
+            free_address(),
+            Server::new(Router::new().route("/", get(handler)), limits),
+        );
         tokio::spawn(server.serve(TcpListener::bind(address).await.unwrap(), pending()));
-        timeout(TIMEOUT, client().get(format!("http://{address}")).send()).await.unwrap().unwrap_err();
+        timeout(TIMEOUT, client().get(format!("http://{address}")).send())
+            .await
+            .unwrap()
+            .unwrap_err();
     }
 }

@@ -35,7 +35,10 @@ async fn captures_exit_status_and_output() {
     let exit = Process::start(&spec).unwrap().wait().await;
     assert_eq!((exit.status, exit.signal), (Some(3), None));
     assert_eq!(std::fs::read_to_string(&spec.log).unwrap(), "out\nerr\n");
-    let missing = Spec { program: PathBuf::from("/nowhere/thing"), ..spec };
+    let missing = Spec {
+        program: PathBuf::from("/nowhere/thing"),
+        ..spec
+    };
     let error = Process::start(&missing).unwrap_err();
     assert!(error.to_string().contains("/nowhere/thing"), "{error}");
 }
@@ -44,16 +47,30 @@ async fn captures_exit_status_and_output() {
 async fn applies_priority_to_group() {
     let nice_of = |pid| getpriority_process(rustix::process::Pid::from_raw(pid)).unwrap();
     let own = getpriority_process(None).unwrap();
-    for (priority, more) in [(Priority::Critical, 0), (Priority::Serving, 5), (Priority::Rebuild, 10)] {
+    for (priority, more) in [
+        (Priority::Critical, 0),
+        (Priority::Serving, 5),
+        (Priority::Rebuild, 10),
+    ] {
         let dir = temp_dir();
         // A fork that overlaps the change of priority keeps the old one.
         let script = "until [ -e go ]; do :; done; sleep 1000 & echo $! > child; wait";
-        let process = Process::start(&Spec { priority, ..spec(dir.path(), script) }).unwrap();
+        let process = Process::start(&Spec {
+            priority,
+            ..spec(dir.path(), script)
+        })
+        .unwrap();
         std::fs::write(dir.path().join("go"), "").unwrap();
         let child = dir.path().join("child");
-        wait_for("the child", || std::fs::read_to_string(&child).is_ok_and(|text| text.ends_with('\n')))
-            .await;
-        let child: i32 = std::fs::read_to_string(&child).unwrap().trim().parse().unwrap();
+        wait_for("the child", || {
+            std::fs::read_to_string(&child).is_ok_and(|text| text.ends_with('\n'))
+        })
+        .await;
+        let child: i32 = std::fs::read_to_string(&child)
+            .unwrap()
+            .trim()
+            .parse()
+            .unwrap();
         assert_eq!([process.pid(), child].map(nice_of), [own + more; 2]);
         process.stop(Duration::from_millis(100)).await.unwrap();
     }
@@ -62,25 +79,56 @@ async fn applies_priority_to_group() {
 #[tokio::test]
 async fn raises_open_file_limit() {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: Some(512), maximum }).unwrap();
+    setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: Some(512),
+            maximum,
+        },
+    )
+    .unwrap();
     let dir = temp_dir();
     let process = Process::start(&spec(dir.path(), "sleep 1000")).unwrap();
-    let limit = procfs::process::Process::new(process.pid()).unwrap().limits().unwrap().max_open_files;
-    assert_eq!(format!("{:?}", limit.soft_limit), format!("{:?}", limit.hard_limit));
-    assert!(!matches!(limit.soft_limit, procfs::process::LimitValue::Value(512)));
+    let limit = procfs::process::Process::new(process.pid())
+        .unwrap()
+        .limits()
+        .unwrap()
+        .max_open_files;
+    assert_eq!(
+        format!("{:?}", limit.soft_limit),
+        format!("{:?}", limit.hard_limit)
+    );
+    assert!(!matches!(
+        limit.soft_limit,
+        procfs::process::LimitValue::Value(512)
+    ));
     process.stop(Duration::from_millis(100)).await.unwrap();
 }
 
 #[tokio::test]
 async fn stop_kills_process_group() {
     let dir = temp_dir();
-    let process =
-        Process::start(&spec(dir.path(), "trap '' TERM; sleep 1000 & echo $! > child; wait; wait")).unwrap();
+    let process = Process::start(&spec(
+        dir.path(),
+        "trap '' TERM; sleep 1000 & echo $! > child; wait; wait",
+    ))
+    .unwrap();
     let child = dir.path().join("child");
-    wait_for("the child", || std::fs::read_to_string(&child).is_ok_and(|text| text.ends_with('\n'))).await;
-    let child: i32 = std::fs::read_to_string(&child).unwrap().trim().parse().unwrap();
+    wait_for("the child", || {
+        std::fs::read_to_string(&child).is_ok_and(|text| text.ends_with('\n'))
+    })
+    .await;
+    let child: i32 = std::fs::read_to_string(&child)
+        .unwrap()
+        .trim()
+        .parse()
+        .unwrap();
     let exit = process.stop(Duration::from_millis(100)).await.unwrap();
-    assert_eq!(exit.signal, Some(Signal::SIGKILL as i32), "the process ignores SIGTERM");
+    assert_eq!(
+        exit.signal,
+        Some(Signal::SIGKILL as i32),
+        "the process ignores SIGTERM"
+    );
     wait_for("the end of the child", || !is_alive(child)).await;
 }
 
@@ -90,7 +138,10 @@ async fn adoption_checks_start_time() {
     let spec = spec(dir.path(), "sleep 1000");
     let process = Process::start(&spec).unwrap();
     let adopted = Process::adopt(&spec.record).unwrap().unwrap();
-    assert_eq!((adopted.pid(), adopted.fingerprint()), (process.pid(), spec.fingerprint().as_str()));
+    assert_eq!(
+        (adopted.pid(), adopted.fingerprint()),
+        (process.pid(), spec.fingerprint().as_str())
+    );
     // Simulates PID reuse.
     let mut record: Record = files::read_json(&spec.record).unwrap().unwrap();
     record.start_ticks += 1;
@@ -110,7 +161,10 @@ async fn kills_unrecorded_process() {
     let process = Process::start(&spec).unwrap();
     // Simulates a crash between the spawn and writing the record.
     std::fs::remove_file(&spec.record).unwrap();
-    assert!(proc::has_env(process.pid(), &format!("{ENV_RECORD}={}", spec.record.display())));
+    assert!(proc::has_env(
+        process.pid(),
+        &format!("{ENV_RECORD}={}", spec.record.display())
+    ));
     assert!(Process::adopt(&spec.record).unwrap().is_none());
     assert_eq!(process.wait().await.signal, Some(Signal::SIGKILL as i32));
 }
@@ -125,19 +179,31 @@ async fn supervisor_restarts_adopts_and_replaces() {
     let first = supervisor.status();
     assert_eq!(first.starts, 1);
     kill(Pid::from_raw(first.pid.unwrap()), Signal::SIGKILL).unwrap();
-    wait_for("the second start", || supervisor.status().starts == 2 && supervisor.status().ready).await;
+    wait_for("the second start", || {
+        supervisor.status().starts == 2 && supervisor.status().ready
+    })
+    .await;
     let second = supervisor.status().pid.unwrap();
     drop(supervisor);
     assert!(is_alive(second));
 
     let supervisor = ProcessSupervisor::start(spec.clone(), client.clone());
     wait_for("the adoption", || supervisor.status().ready).await;
-    assert_eq!((supervisor.status().pid, supervisor.status().starts), (Some(second), 0));
+    assert_eq!(
+        (supervisor.status().pid, supervisor.status().starts),
+        (Some(second), 0)
+    );
     drop(supervisor);
     // A changed spec replaces the process.
-    let changed = Spec { args: vec!["-c".to_owned(), "sleep 2000".to_owned()], ..spec };
+    let changed = Spec {
+        args: vec!["-c".to_owned(), "sleep 2000".to_owned()],
+        ..spec
+    };
     let supervisor = ProcessSupervisor::start(changed, client);
-    wait_for("the replacement", || supervisor.status().starts == 1 && supervisor.status().ready).await;
+    wait_for("the replacement", || {
+        supervisor.status().starts == 1 && supervisor.status().ready
+    })
+    .await;
     assert!(!is_alive(second));
     let third = supervisor.status().pid.unwrap();
     supervisor.stop(TIMEOUT).await;
@@ -151,7 +217,10 @@ async fn probes_readiness_url() {
     let mut spec = spec(dir.path(), "sleep 1000");
     spec.ready = Some(format!("http://{address}/readyz"));
     let supervisor = ProcessSupervisor::start(spec, client());
-    wait_for("a note", || supervisor.status().note.contains("cannot be reached")).await;
+    wait_for("a note", || {
+        supervisor.status().note.contains("cannot be reached")
+    })
+    .await;
     assert!(!supervisor.status().ready && supervisor.status().pid.is_some());
     let listener = tokio::net::TcpListener::bind(address).await.unwrap();
     let router = axum::Router::new().route("/readyz", axum::routing::get(|| async { "ok" }));

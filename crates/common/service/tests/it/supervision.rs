@@ -11,7 +11,9 @@ use std::time::Duration;
 use dujiang_service::files;
 use dujiang_service::ports::free_address;
 use dujiang_service::proc::{self, is_alive};
-use dujiang_service::process::{self, Exit, Priority, Process, ProcessSupervisor, Record, Spec, Status};
+use dujiang_service::process::{
+    self, Exit, Priority, Process, ProcessSupervisor, Record, Spec, Status,
+};
 use nix::sys::signal::Signal;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -73,13 +75,21 @@ impl Drop for Sandbox {
 }
 
 async fn wait_for_exit(process: &Process) -> Exit {
-    timeout(TIMEOUT, process.wait()).await.expect("the exit was not detected")
+    timeout(TIMEOUT, process.wait())
+        .await
+        .expect("the exit was not detected")
 }
 
-async fn status(supervisor: &ProcessSupervisor, what: &str, expected: impl Fn(&Status) -> bool) -> Status {
+async fn status(
+    supervisor: &ProcessSupervisor,
+    what: &str,
+    expected: impl Fn(&Status) -> bool,
+) -> Status {
     let mut watch = supervisor.watch();
     let found = timeout(TIMEOUT, watch.wait_for(|status| expected(status))).await;
-    let Ok(found) = found else { panic!("timed out waiting for {what}: {:?}", supervisor.status()) };
+    let Ok(found) = found else {
+        panic!("timed out waiting for {what}: {:?}", supervisor.status())
+    };
     found.unwrap().clone()
 }
 
@@ -89,14 +99,26 @@ async fn adopts_orphaned_process() {
     let spec = script(dir.path(), "exec sleep 1000");
     start_orphan(&spec);
     let record: Record = files::read_json(&spec.record).unwrap().unwrap();
-    assert_ne!(proc::stat(record.pid).unwrap().parent, i32::try_from(std::process::id()).unwrap());
+    assert_ne!(
+        proc::stat(record.pid).unwrap().parent,
+        i32::try_from(std::process::id()).unwrap()
+    );
 
     let process = Process::adopt(&spec.record).unwrap().expect("it runs");
-    assert_eq!((process.pid(), process.fingerprint()), (record.pid, spec.fingerprint().as_str()));
+    assert_eq!(
+        (process.pid(), process.fingerprint()),
+        (record.pid, spec.fingerprint().as_str())
+    );
     assert_eq!(process.exited(), None);
     send(record.pid, Signal::SIGKILL);
     // Only the parent can read the exit status.
-    assert_eq!(wait_for_exit(&process).await, Exit { status: None, signal: None });
+    assert_eq!(
+        wait_for_exit(&process).await,
+        Exit {
+            status: None,
+            signal: None
+        }
+    );
     assert!(Process::adopt(&spec.record).unwrap().is_none());
     assert!(!spec.record.exists(), "the stale record was removed");
 }
@@ -108,7 +130,10 @@ async fn signalling_exited_process_is_noop() {
     assert_eq!(process.exited(), None);
     process.signal(Signal::SIGKILL).unwrap();
     let exit = wait_for_exit(&process).await;
-    assert_eq!((exit.signal, process.exited()), (Some(Signal::SIGKILL as i32), Some(exit)));
+    assert_eq!(
+        (exit.signal, process.exited()),
+        (Some(Signal::SIGKILL as i32), Some(exit))
+    );
     process.signal(Signal::SIGKILL).unwrap();
     assert_eq!(process.stop(GRACE_SHORT).await.unwrap(), exit);
 }
@@ -117,7 +142,11 @@ async fn signalling_exited_process_is_noop() {
 async fn ignores_stale_and_invalid_records() {
     let dir = Sandbox::new();
     let spec = script(dir.path(), "exec sleep 1000");
-    let other = Process::start(&Spec { record: dir.path().join("run/other.json"), ..spec.clone() }).unwrap();
+    let other = Process::start(&Spec {
+        record: dir.path().join("run/other.json"),
+        ..spec.clone()
+    })
+    .unwrap();
     let start_ticks = proc::stat(other.pid()).unwrap().start_ticks;
     let record = Record {
         name: spec.name.clone(),
@@ -128,7 +157,14 @@ async fn ignores_stale_and_invalid_records() {
     files::write_json(&spec.record, &record).unwrap();
     assert!(Process::adopt(&spec.record).unwrap().is_none());
     // An impossible PID.
-    files::write_json(&spec.record, &Record { pid: i32::MAX, ..record.clone() }).unwrap();
+    files::write_json(
+        &spec.record,
+        &Record {
+            pid: i32::MAX,
+            ..record.clone()
+        },
+    )
+    .unwrap();
     assert!(Process::adopt(&spec.record).unwrap().is_none());
     for invalid in ["", "{}", "{\"pid\": \"x\"}"] {
         fs::write(&spec.record, invalid).unwrap();
@@ -141,8 +177,7 @@ async fn ignores_stale_and_invalid_records() {
 #[tokio::test]
 async fn stops_children_and_frozen_processes() {
     let dir = Sandbox::new();
-    let text =
-        "trap 'echo orderly; exit 0' TERM; sleep 1000 & echo $! > $D/child; while :; do sleep 0.05; done";
+    let text = "trap 'echo orderly; exit 0' TERM; sleep 1000 & echo $! > $D/child; while :; do sleep 0.05; done";
     let spec = script(dir.path(), text);
     let process = Process::start(&spec).unwrap();
     let child = dir.pid("child").await;
@@ -154,34 +189,63 @@ async fn stops_children_and_frozen_processes() {
     // Only `SIGKILL` terminates a stopped process.
     let process = Process::start(&script(dir.path(), "exec sleep 1000")).unwrap();
     process.signal(Signal::SIGSTOP).unwrap();
-    wait_for("the freeze", || proc::stat(process.pid()).is_ok_and(|stat| stat.state == 'T')).await;
-    assert_eq!(process.stop(GRACE_SHORT).await.unwrap().signal, Some(Signal::SIGKILL as i32));
+    wait_for("the freeze", || {
+        proc::stat(process.pid()).is_ok_and(|stat| stat.state == 'T')
+    })
+    .await;
+    assert_eq!(
+        process.stop(GRACE_SHORT).await.unwrap().signal,
+        Some(Signal::SIGKILL as i32)
+    );
 }
 
 #[tokio::test]
 async fn restarts_with_backoff() {
     let dir = Sandbox::new();
     let started = Instant::now();
-    let supervisor = ProcessSupervisor::start(script(dir.path(), "echo x >> $D/starts; exit 9"), client());
+    let supervisor =
+        ProcessSupervisor::start(script(dir.path(), "echo x >> $D/starts; exit 9"), client());
     status(&supervisor, "a fifth start", |status| status.starts >= 5).await;
     // The delays are at least 100 + 200 + 400 + 800 ms.
     assert!(started.elapsed() >= Duration::from_millis(1500));
     let observed = status(&supervisor, "an end", |status| status.pid.is_none()).await;
-    assert_eq!((observed.ready, observed.note.as_str()), (false, "exited with status 9"));
+    assert_eq!(
+        (observed.ready, observed.note.as_str()),
+        (false, "exited with status 9")
+    );
     supervisor.stop(GRACE).await;
-    assert!(fs::read_to_string(dir.path().join("starts")).unwrap().lines().count() >= 4);
+    assert!(
+        fs::read_to_string(dir.path().join("starts"))
+            .unwrap()
+            .lines()
+            .count()
+            >= 4
+    );
 }
 
 #[tokio::test]
 async fn retries_missing_executable() {
     let dir = Sandbox::new();
     let program = dir.path().join("late");
-    let spec = Spec { program: program.clone(), args: vec!["1000".to_owned()], ..script(dir.path(), "") };
+    let spec = Spec {
+        program: program.clone(),
+        args: vec!["1000".to_owned()],
+        ..script(dir.path(), "")
+    };
     let supervisor = ProcessSupervisor::start(spec, client());
-    let observed = status(&supervisor, "a reason", |status| status.note.contains("cannot start")).await;
-    assert_eq!((observed.pid, observed.ready, observed.starts), (None, false, 0));
+    let observed = status(&supervisor, "a reason", |status| {
+        status.note.contains("cannot start")
+    })
+    .await;
+    assert_eq!(
+        (observed.pid, observed.ready, observed.starts),
+        (None, false, 0)
+    );
     std::os::unix::fs::symlink("/bin/sleep", program).unwrap();
-    status(&supervisor, "a start", |status| status.ready && status.starts == 1).await;
+    status(&supervisor, "a start", |status| {
+        status.ready && status.starts == 1
+    })
+    .await;
     supervisor.stop(GRACE).await;
 }
 
@@ -194,7 +258,10 @@ async fn restarts_adopted_process() {
     let adopted = status(&supervisor, "an adoption", |status| status.ready).await;
     assert_eq!(adopted.starts, 0);
     send(adopted.pid.unwrap(), Signal::SIGKILL);
-    let started = status(&supervisor, "a start", |status| status.ready && status.starts == 1).await;
+    let started = status(&supervisor, "a start", |status| {
+        status.ready && status.starts == 1
+    })
+    .await;
     assert_ne!(started.pid, adopted.pid);
     supervisor.stop(GRACE).await;
     assert!(!dir.path().join("run/thing.json").exists());
@@ -204,16 +271,29 @@ async fn restarts_adopted_process() {
 async fn rotates_log_of_running_process() {
     const MIB: u64 = 1 << 20;
     let dir = Sandbox::new();
-    let spec = script(dir.path(), "while :; do head -c 100000 /dev/zero; sleep 0.1; done");
+    let spec = script(
+        dir.path(),
+        "while :; do head -c 100000 /dev/zero; sleep 0.1; done",
+    );
     fs::create_dir_all(files::parent(&spec.log)).unwrap();
     File::create(&spec.log).unwrap().set_len(17 * MIB).unwrap();
     let supervisor = ProcessSupervisor::start(spec.clone(), client());
     let rotated = PathBuf::from(format!("{}.1", spec.log.display()));
     wait_for("the rotation", || rotated.exists()).await;
-    wait_for("new output", || spec.log.metadata().is_ok_and(|log| (1..17 * MIB).contains(&log.len()))).await;
+    wait_for("new output", || {
+        spec.log
+            .metadata()
+            .is_ok_and(|log| (1..17 * MIB).contains(&log.len()))
+    })
+    .await;
     supervisor.stop(GRACE).await;
     // A second rotation replaces the first file.
-    File::options().write(true).open(&spec.log).unwrap().set_len(20 * MIB).unwrap();
+    File::options()
+        .write(true)
+        .open(&spec.log)
+        .unwrap()
+        .set_len(20 * MIB)
+        .unwrap();
     process::rotate(&spec.log).unwrap();
     assert_eq!(rotated.metadata().unwrap().len(), 20 * MIB);
     assert_eq!(spec.log.metadata().unwrap().len(), 0);
@@ -224,13 +304,17 @@ async fn rotates_log_of_running_process() {
 async fn serve_probe(listener: TcpListener, mode: Arc<AtomicUsize>) {
     let mut open = Vec::new();
     loop {
-        let Ok((mut stream, _)) = listener.accept().await else { return };
+        let Ok((mut stream, _)) = listener.accept().await else {
+            return;
+        };
         let _ = stream.read(&mut [0; 4096]).await;
         match mode.load(Ordering::SeqCst) {
             0 => {}
             1 => open.push(stream),
             status => {
-                let text = format!("HTTP/1.1 {status} x\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
+                let text = format!(
+                    "HTTP/1.1 {status} x\r\ncontent-length: 0\r\nconnection: close\r\n\r\n"
+                );
                 let _ = stream.write_all(text.as_bytes()).await;
             }
         }
@@ -242,30 +326,53 @@ async fn failed_probe_does_not_restart() {
     let dir = Sandbox::new();
     let address = free_address();
     let url = format!("http://{address}/readyz");
-    let spec = Spec { ready: Some(url), ..script(dir.path(), "exec sleep 1000") };
+    let spec = Spec {
+        ready: Some(url),
+        ..script(dir.path(), "exec sleep 1000")
+    };
     let supervisor = ProcessSupervisor::start(spec, client());
-    let note = |text: &'static str| move |status: &Status| !status.ready && status.note.ends_with(text);
+    let note =
+        |text: &'static str| move |status: &Status| !status.ready && status.note.ends_with(text);
     status(&supervisor, "no connection", note("cannot be reached")).await;
 
     let listener = StdListener::bind(address).unwrap();
     listener.set_nonblocking(true).unwrap();
     let mode = Arc::new(AtomicUsize::new(503));
-    let serving = tokio::spawn(serve_probe(TcpListener::from_std(listener).unwrap(), mode.clone()));
-    status(&supervisor, "an error status", note("returned 503 Service Unavailable")).await;
+    let serving = tokio::spawn(serve_probe(
+        TcpListener::from_std(listener).unwrap(),
+        mode.clone(),
+    ));
+    status(
+        &supervisor,
+        "an error status",
+        note("returned 503 Service Unavailable"),
+    )
+    .await;
     mode.store(200, Ordering::SeqCst);
-    status(&supervisor, "readiness", |status| status.ready && status.note == "ready").await;
+    status(&supervisor, "readiness", |status| {
+        status.ready && status.note == "ready"
+    })
+    .await;
     mode.store(1, Ordering::SeqCst);
     status(&supervisor, "a timeout", note("timed out")).await;
     mode.store(200, Ordering::SeqCst);
     status(&supervisor, "readiness again", |status| status.ready).await;
     mode.store(0, Ordering::SeqCst);
-    status(&supervisor, "a closed connection", note("cannot be reached")).await;
+    status(
+        &supervisor,
+        "a closed connection",
+        note("cannot be reached"),
+    )
+    .await;
     mode.store(200, Ordering::SeqCst);
     let ready = status(&supervisor, "readiness once more", |status| status.ready).await;
     assert_eq!(ready.starts, 1);
     // An exited process is not ready, even if its URL responds.
     send(ready.pid.unwrap(), Signal::SIGKILL);
-    status(&supervisor, "the end", |status| !status.ready && status.pid.is_none()).await;
+    status(&supervisor, "the end", |status| {
+        !status.ready && status.pid.is_none()
+    })
+    .await;
     serving.abort();
     supervisor.stop(GRACE).await;
 }

@@ -29,7 +29,8 @@ pub(crate) fn send(pid: i32, signal: Signal) {
 }
 
 pub(crate) fn client() -> reqwest::Client {
-    let tls = rustls::ClientConfig::builder().with_root_certificates(rustls::RootCertStore::empty());
+    let tls =
+        rustls::ClientConfig::builder().with_root_certificates(rustls::RootCertStore::empty());
     reqwest::Client::builder()
         .no_proxy()
         .tls_backend_preconfigured(tls.with_no_client_auth())
@@ -41,8 +42,14 @@ pub(crate) fn client() -> reqwest::Client {
 pub(crate) fn start_orphan(spec: &Spec) {
     let mut parent = Command::new(std::env::current_exe().unwrap());
     parent.args(["--exact", "support::start_and_exit", "--ignored"]);
-    let output = parent.env(ENV_SPEC, serde_json::to_string(spec).unwrap()).output().unwrap();
-    assert!(output.status.success() && spec.record.exists(), "{output:?}");
+    let output = parent
+        .env(ENV_SPEC, serde_json::to_string(spec).unwrap())
+        .output()
+        .unwrap();
+    assert!(
+        output.status.success() && spec.record.exists(),
+        "{output:?}"
+    );
 }
 
 #[tokio::test]

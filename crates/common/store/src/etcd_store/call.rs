@@ -37,10 +37,16 @@ pub(super) enum Retry {
 pub(super) enum Failure {
     /// A server or transport error.
     #[error("etcd: {error}")]
-    Etcd { action: &'static str, error: etcd_client::Error },
+    Etcd {
+        action: &'static str,
+        error: etcd_client::Error,
+    },
     /// A timeout.
     #[error("no response within {} s", limit.as_secs())]
-    TimedOut { action: &'static str, limit: Duration },
+    TimedOut {
+        action: &'static str,
+        limit: Duration,
+    },
 }
 
 impl From<Failure> for Error {
@@ -83,7 +89,9 @@ where
         };
         match outcome {
             Ok(response) => return Ok(response),
-            Err(error) if may_retry(retry, &error) && started.elapsed() + RETRY_PAUSE < CALL_TIMEOUT => {
+            Err(error)
+                if may_retry(retry, &error) && started.elapsed() + RETRY_PAUSE < CALL_TIMEOUT =>
+            {
                 debug!(action, error = %error, "etcd request failed; retrying");
                 sleep(RETRY_PAUSE).await;
             }
@@ -119,7 +127,9 @@ fn is_final(error: &etcd_client::Error) -> bool {
 
 /// True if there was no connection to send the request over.
 fn was_not_sent(error: &etcd_client::Error) -> bool {
-    let etcd_client::Error::GRpcStatus(status) = error else { return false };
+    let etcd_client::Error::GRpcStatus(status) = error else {
+        return false;
+    };
     let mut cause = std::error::Error::source(status);
     while let Some(error) = cause {
         if error.is::<tonic::ConnectError>() {
@@ -151,6 +161,12 @@ pub(super) fn is_too_large(error: &etcd_client::Error) -> bool {
 }
 
 fn has_status(failure: &Failure, code: i32, word: &str) -> bool {
-    let Failure::Etcd { error: etcd_client::Error::GRpcStatus(status), .. } = failure else { return false };
+    let Failure::Etcd {
+        error: etcd_client::Error::GRpcStatus(status),
+        ..
+    } = failure
+    else {
+        return false;
+    };
     status.code() as i32 == code && status.message().contains(word)
 }

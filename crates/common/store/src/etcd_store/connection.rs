@@ -27,14 +27,23 @@ const HTTP_2: &[u8] = b"h2";
 
 /// A lazy channel that reconnects to the next member when its connection breaks.
 pub(super) fn channel(endpoints: &[&str], identity: &Identity) -> Result<Channel> {
-    let invalid = || Error::UrlInvalid { url: format!("etcd:{}", endpoints.join(",")) };
+    let invalid = || Error::UrlInvalid {
+        url: format!("etcd:{}", endpoints.join(",")),
+    };
     let addresses: Option<Vec<SocketAddr>> = endpoints.iter().map(|url| address(url)).collect();
-    let addresses = addresses.filter(|addresses| !addresses.is_empty()).ok_or_else(invalid)?;
+    let addresses = addresses
+        .filter(|addresses| !addresses.is_empty())
+        .ok_or_else(invalid)?;
     let connector = Connector::with_protocol(identity, AllowedPeers::roles(&[Role::Store]), HTTP_2)
         .map_err(|error| Error::unavailable("load the client certificate", error))?;
     // etcd ignores the `:authority` header, so any member's address will do.
-    let origin = Endpoint::from_shared(format!("https://{}", addresses[0])).map_err(|_| invalid())?;
-    let members = Arc::new(Members { addresses, connector, next: AtomicUsize::new(0) });
+    let origin =
+        Endpoint::from_shared(format!("https://{}", addresses[0])).map_err(|_| invalid())?;
+    let members = Arc::new(Members {
+        addresses,
+        connector,
+        next: AtomicUsize::new(0),
+    });
     let connect = service_fn(move |_| {
         let members = Arc::clone(&members);
         async move { members.connect().await }
@@ -48,7 +57,10 @@ pub(super) fn channel(endpoints: &[&str], identity: &Identity) -> Result<Channel
 
 /// Parses a member's URL. Only IP addresses are accepted, because certificates are issued for them.
 fn address(url: &str) -> Option<SocketAddr> {
-    url.strip_prefix("https://")?.trim_end_matches('/').parse().ok()
+    url.strip_prefix("https://")?
+        .trim_end_matches('/')
+        .parse()
+        .ok()
 }
 
 struct Members {
@@ -64,7 +76,8 @@ impl Members {
     async fn connect(&self) -> io::Result<Stream> {
         let mut last = io::Error::from(io::ErrorKind::NotConnected);
         for _ in &self.addresses {
-            let address = self.addresses[self.next.fetch_add(1, Ordering::Relaxed) % self.addresses.len()];
+            let address =
+                self.addresses[self.next.fetch_add(1, Ordering::Relaxed) % self.addresses.len()];
             match timeout(CONNECT_TIMEOUT, self.handshake(address)).await {
                 Ok(Ok(stream)) => return Ok(stream),
                 Ok(Err(error)) => last = error,
@@ -77,7 +90,9 @@ impl Members {
     async fn handshake(&self, address: SocketAddr) -> io::Result<Stream> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
-        Ok(TokioIo::new(self.connector.connect(address.ip(), stream).await?))
+        Ok(TokioIo::new(
+            self.connector.connect(address.ip(), stream).await?,
+        ))
     }
 }
 
@@ -87,9 +102,21 @@ mod tests {
 
     #[test]
     fn accepts_only_https_ip_endpoints() {
-        assert_eq!(address("https://127.0.0.1:2379"), Some("127.0.0.1:2379".parse().unwrap()));
-        assert_eq!(address("https://[::1]:2379/"), Some("[::1]:2379".parse().unwrap()));
-        for wrong in ["http://127.0.0.1:2379", "127.0.0.1:2379", "https://", "https://localhost:2379", " "] {
+        assert_eq!(
+            address("https://127.0.0.1:2379"),
+            Some("127.0.0.1:2379".parse().unwrap())
+        );
+        assert_eq!(
+            address("https://[::1]:2379/"),
+            Some("[::1]:2379".parse().unwrap())
+        );
+        for wrong in [
+            "http://127.0.0.1:2379",
+            "127.0.0.1:2379",
+            "https://",
+            "https://localhost:2379",
+            " ",
+        ] {
             assert_eq!(address(wrong), None, "{wrong}");
         }
     }

@@ -25,7 +25,10 @@ pub(super) fn range_end(prefix: &str) -> Vec<u8> {
 
 /// The store key of an etcd entry.
 pub(super) fn store_key(kv: &KeyValue) -> Result<String> {
-    let text = kv.key_str().ok().and_then(|text| text.strip_prefix(NAMESPACE));
+    let text = kv
+        .key_str()
+        .ok()
+        .and_then(|text| text.strip_prefix(NAMESPACE));
     text.map(str::to_owned).ok_or_else(|| Error::Corrupt {
         key: String::from_utf8_lossy(kv.key()).into_owned(),
         detail: "the key is not UTF-8 or is outside the namespace".to_owned(),
@@ -40,7 +43,11 @@ pub(super) struct RevisionOffset(pub(super) u64);
 impl RevisionOffset {
     /// Converts an etcd revision.
     pub(super) fn to_store(self, revision: i64) -> Revision {
-        Revision(if revision == 0 { 0 } else { self.0 + unsigned(revision) })
+        Revision(if revision == 0 {
+            0
+        } else {
+            self.0 + unsigned(revision)
+        })
     }
 
     /// Converts a store revision; 0 stays 0. One from before the restore matches nothing.
@@ -65,10 +72,17 @@ pub(super) fn entry(kv: &KeyValue, base: RevisionOffset) -> Result<Entry> {
 }
 
 /// The store revision of a response.
-pub(super) fn revision_of(header: Option<&ResponseHeader>, base: RevisionOffset) -> Result<Revision> {
-    let missing =
-        || Error::Corrupt { key: NAMESPACE.to_owned(), detail: "the response has no header".to_owned() };
-    header.map(|header| base.to_store(header.revision())).ok_or_else(missing)
+pub(super) fn revision_of(
+    header: Option<&ResponseHeader>,
+    base: RevisionOffset,
+) -> Result<Revision> {
+    let missing = || Error::Corrupt {
+        key: NAMESPACE.to_owned(),
+        detail: "the response has no header".to_owned(),
+    };
+    header
+        .map(|header| base.to_store(header.revision()))
+        .ok_or_else(missing)
 }
 
 /// Converts to etcd's integer type, saturating so that an out-of-range input matches nothing.

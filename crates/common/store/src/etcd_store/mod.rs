@@ -12,16 +12,19 @@ use bytes::Bytes;
 use dujiang_api::Revision;
 use dujiang_pki::Identity;
 use etcd_client::{
-    AlarmAction, AlarmMember, AlarmOptions, AlarmType, Channel, Client, ClusterClient, CompactionOptions,
-    Compare, CompareOp, ConnectOptions, GetOptions, KvClient, LeaseClient, MaintenanceClient, PutOptions,
-    TxnOp, TxnOpResponse, TxnResponse, WatchClient,
+    AlarmAction, AlarmMember, AlarmOptions, AlarmType, Channel, Client, ClusterClient,
+    CompactionOptions, Compare, CompareOp, ConnectOptions, GetOptions, KvClient, LeaseClient,
+    MaintenanceClient, PutOptions, TxnOp, TxnOpResponse, TxnResponse, WatchClient,
 };
 
-use self::call::{MAINTENANCE_TIMEOUT, Retry, call, call_within, is_compacted, is_future, is_not_found};
+use self::call::{
+    MAINTENANCE_TIMEOUT, Retry, call, call_within, is_compacted, is_future, is_not_found,
+};
 use self::convert::{NAMESPACE, RevisionOffset, entry, revision_of, signed};
 use crate::limits::{KEY_BYTES_MAX, TXN_BYTES_MAX, TXN_OPS_MAX, VALUE_BYTES_MAX};
 use crate::{
-    Check, Entry, Error, LeaseId, Listing, Result, Size, Store, Txn, TxnOutcome, Watch, Write, limits,
+    Check, Entry, Error, LeaseId, Listing, Result, Size, Store, Txn, TxnOutcome, Watch, Write,
+    limits,
 };
 
 /// Entries per page of a listing.
@@ -68,8 +71,12 @@ impl EtcdStore {
         let client = Client::from_channel(Channel::Tonic(channel), Some(options)).await;
         let client = client.map_err(|error| Error::unavailable("connect to etcd", error))?;
         let mut store = Self {
-            kv: client.kv_client().max_decoding_message_size(MESSAGE_BYTES_MAX),
-            watch: client.watch_client().max_decoding_message_size(MESSAGE_BYTES_MAX),
+            kv: client
+                .kv_client()
+                .max_decoding_message_size(MESSAGE_BYTES_MAX),
+            watch: client
+                .watch_client()
+                .max_decoding_message_size(MESSAGE_BYTES_MAX),
             lease: client.lease_client(),
             maintenance: client.maintenance_client(),
             cluster: client.cluster_client(),
@@ -82,12 +89,18 @@ impl EtcdStore {
 
     /// The client URL of each member.
     async fn members(&self) -> Result<Vec<String>> {
-        let response =
-            call("list its members", Retry::Always, self.cluster.clone(), |mut client| async move {
-                client.member_list().await
-            });
+        let response = call(
+            "list its members",
+            Retry::Always,
+            self.cluster.clone(),
+            |mut client| async move { client.member_list().await },
+        );
         let response = response.await?;
-        Ok(response.members().iter().filter_map(|member| member.client_urls().first().cloned()).collect())
+        Ok(response
+            .members()
+            .iter()
+            .filter_map(|member| member.client_urls().first().cloned())
+            .collect())
     }
 
     /// Waits for a member's compaction to finish, then defragments it.
@@ -97,31 +110,41 @@ impl EtcdStore {
     async fn defragment(&self, member: &str) -> Result<()> {
         let channel = connection::channel(&[member], &self.identity)?;
         let client = Client::from_channel(Channel::Tonic(channel), None).await;
-        let client = client.map_err(|error| Error::unavailable("connect to a member of etcd", error))?;
+        let client =
+            client.map_err(|error| Error::unavailable("connect to a member of etcd", error))?;
         let removed = call_within(
             MAINTENANCE_TIMEOUT,
             "wait for compaction",
             Retry::Always,
             client.kv_client(),
-            |mut kv| async move { kv.compact(1, Some(CompactionOptions::new().with_physical())).await },
+            |mut kv| async move {
+                kv.compact(1, Some(CompactionOptions::new().with_physical()))
+                    .await
+            },
         );
         if let Err(error) = removed.await
             && !is_compacted(&error)
         {
             return Err(error.into());
         }
-        let done =
-            call_within(MAINTENANCE_TIMEOUT, "defragment", Retry::Always, client, |client| async move {
-                client.maintenance_client().defragment().await
-            });
+        let done = call_within(
+            MAINTENANCE_TIMEOUT,
+            "defragment",
+            Retry::Always,
+            client,
+            |client| async move { client.maintenance_client().defragment().await },
+        );
         Ok(done.await.map(drop)?)
     }
 
     /// The active alarms.
     async fn alarms(&self) -> Result<Vec<AlarmMember>> {
-        let raised = call("list alarms", Retry::Always, self.maintenance.clone(), |mut client| async move {
-            client.alarm(AlarmAction::Get, AlarmType::None, None).await
-        });
+        let raised = call(
+            "list alarms",
+            Retry::Always,
+            self.maintenance.clone(),
+            |mut client| async move { client.alarm(AlarmAction::Get, AlarmType::None, None).await },
+        );
         Ok(raised.await?.alarms().to_vec())
     }
 
@@ -129,7 +152,10 @@ impl EtcdStore {
     async fn list_pages(&self, prefix: &str) -> Result<Option<Listing>> {
         let end = convert::range_end(prefix);
         let mut next = convert::key(prefix);
-        let mut listing = Listing { entries: Vec::new(), revision: Revision(0) };
+        let mut listing = Listing {
+            entries: Vec::new(),
+            revision: Revision(0),
+        };
         loop {
             let options = GetOptions::new()
                 .with_range(end.clone())
@@ -165,11 +191,23 @@ impl EtcdStore {
     async fn conflict(&self, checks: &[Check], response: &TxnResponse) -> Result<TxnOutcome> {
         let at = revision_of(response.header(), self.base)?;
         for (check, found) in checks.iter().zip(response.op_responses()) {
-            let TxnOpResponse::Get(found) = found else { continue };
-            let revision = found.kvs().first().map_or(0, etcd_client::KeyValue::mod_revision);
+            let TxnOpResponse::Get(found) = found else {
+                continue;
+            };
+            let revision = found
+                .kvs()
+                .first()
+                .map_or(0, etcd_client::KeyValue::mod_revision);
             if revision != self.base.to_etcd(check.revision) {
-                let current = if revision == 0 { None } else { self.get_at(&check.key, at).await? };
-                return Ok(TxnOutcome::Conflict { key: check.key.clone(), current });
+                let current = if revision == 0 {
+                    None
+                } else {
+                    self.get_at(&check.key, at).await?
+                };
+                return Ok(TxnOutcome::Conflict {
+                    key: check.key.clone(),
+                    current,
+                });
             }
         }
         Err(Error::Corrupt {
@@ -194,19 +232,30 @@ impl EtcdStore {
             Err(error) if is_compacted(&error) => get(Revision(0)).await?,
             outcome => outcome?,
         };
-        response.kvs().first().map(|kv| entry(kv, self.base)).transpose()
+        response
+            .kvs()
+            .first()
+            .map(|kv| entry(kv, self.base))
+            .transpose()
     }
 
     /// Reads the revision offset, which is constant once the cluster is in use.
     async fn read_base(&self) -> Result<RevisionOffset> {
-        let response =
-            call("read the revision offset", Retry::Always, self.kv.clone(), |mut kv| async move {
-                kv.get(BASE_KEY, None).await
-            });
+        let response = call(
+            "read the revision offset",
+            Retry::Always,
+            self.kv.clone(),
+            |mut kv| async move { kv.get(BASE_KEY, None).await },
+        );
         let response = response.await?;
-        let Some(kv) = response.kvs().first() else { return Ok(RevisionOffset::default()) };
+        let Some(kv) = response.kvs().first() else {
+            return Ok(RevisionOffset::default());
+        };
         let number = kv.value_str().ok().and_then(|text| text.parse().ok());
-        let corrupt = || Error::Corrupt { key: BASE_KEY.to_owned(), detail: "not a number".to_owned() };
+        let corrupt = || Error::Corrupt {
+            key: BASE_KEY.to_owned(),
+            detail: "not a number".to_owned(),
+        };
         number.map(RevisionOffset).ok_or_else(corrupt)
     }
 
@@ -226,17 +275,30 @@ impl EtcdStore {
 
     /// Writes `entries` to an empty, unused cluster, at revisions above `revision`.
     pub async fn fill(&mut self, revision: Revision, entries: &[(String, Bytes)]) -> Result<()> {
-        let count = call("count its keys", Retry::Always, self.kv.clone(), |mut kv| async move {
-            kv.get(NAMESPACE, Some(GetOptions::new().with_prefix().with_count_only())).await
-        });
+        let count = call(
+            "count its keys",
+            Retry::Always,
+            self.kv.clone(),
+            |mut kv| async move {
+                kv.get(
+                    NAMESPACE,
+                    Some(GetOptions::new().with_prefix().with_count_only()),
+                )
+                .await
+            },
+        );
         if count.await?.count() > 0 {
-            return Err(Error::Invalid { detail: "cannot restore into a non-empty cluster".to_owned() });
+            return Err(Error::Invalid {
+                detail: "cannot restore into a non-empty cluster".to_owned(),
+            });
         }
         self.raise_to(revision).await?;
         let (mut txn, mut bytes) = (Txn::new(), 0);
         for (key, value) in entries {
             let size = key.len() + value.len();
-            if !txn.writes.is_empty() && (txn.writes.len() == TXN_OPS_MAX || bytes + size > BATCH_BYTES) {
+            if !txn.writes.is_empty()
+                && (txn.writes.len() == TXN_OPS_MAX || bytes + size > BATCH_BYTES)
+            {
                 self.write(std::mem::take(&mut txn)).await?;
                 bytes = 0;
             }
@@ -249,9 +311,9 @@ impl EtcdStore {
     async fn write(&self, txn: Txn) -> Result<()> {
         match self.transact(txn).await? {
             TxnOutcome::Committed(_) => Ok(()),
-            TxnOutcome::Conflict { key, .. } => {
-                Err(Error::Invalid { detail: format!("{key} was written concurrently") })
-            }
+            TxnOutcome::Conflict { key, .. } => Err(Error::Invalid {
+                detail: format!("{key} was written concurrently"),
+            }),
         }
     }
 }
@@ -270,7 +332,9 @@ impl Store for EtcdStore {
                 return Ok(listing);
             }
         }
-        Err(Error::Compacted { oldest: self.revision().await? })
+        Err(Error::Compacted {
+            oldest: self.revision().await?,
+        })
     }
 
     async fn transact(&self, txn: Txn) -> Result<TxnOutcome> {
@@ -283,11 +347,16 @@ impl Store for EtcdStore {
         )
         .await;
         let response = match (response, txn.lease()) {
-            (Err(error), Some(lease)) if is_not_found(&error) => return Err(Error::LeaseNotFound(lease)),
+            (Err(error), Some(lease)) if is_not_found(&error) => {
+                return Err(Error::LeaseNotFound(lease));
+            }
             (response, _) => response?,
         };
         if response.succeeded() {
-            Ok(TxnOutcome::Committed(revision_of(response.header(), self.base)?))
+            Ok(TxnOutcome::Committed(revision_of(
+                response.header(),
+                self.base,
+            )?))
         } else {
             self.conflict(&txn.checks, &response).await
         }
@@ -299,37 +368,53 @@ impl Store for EtcdStore {
         if after > revision || (self.base != RevisionOffset::default() && after.0 <= self.base.0) {
             return Err(Error::Compacted { oldest: revision });
         }
-        Ok(watch::start(Box::new(self.clone()), self.watch.clone(), self.base, prefix, after))
+        Ok(watch::start(
+            Box::new(self.clone()),
+            self.watch.clone(),
+            self.base,
+            prefix,
+            after,
+        ))
     }
 
     async fn grant(&self, ttl: Duration) -> Result<LeaseId> {
         let ttl_seconds = i64::from(limits::lease_ttl_seconds(ttl)?);
-        let response = call("grant a lease", Retry::IfNotSent, self.lease.clone(), |mut lease| async move {
-            lease.grant(ttl_seconds, None).await
-        })
+        let response = call(
+            "grant a lease",
+            Retry::IfNotSent,
+            self.lease.clone(),
+            |mut lease| async move { lease.grant(ttl_seconds, None).await },
+        )
         .await?;
         Ok(LeaseId(convert::unsigned(response.id())))
     }
 
     async fn keep_alive(&self, lease: LeaseId) -> Result<()> {
         let id = signed(lease.0);
-        let kept = call("keep a lease alive", Retry::Always, self.lease.clone(), |mut client| async move {
-            client.keep_alive(id).await
-        })
+        let kept = call(
+            "keep a lease alive",
+            Retry::Always,
+            self.lease.clone(),
+            |mut client| async move { client.keep_alive(id).await },
+        )
         .await;
         match kept {
-            Err(call::Failure::Etcd { error: etcd_client::Error::LeaseKeepAliveError(_), .. }) => {
-                Err(Error::LeaseNotFound(lease))
-            }
+            Err(call::Failure::Etcd {
+                error: etcd_client::Error::LeaseKeepAliveError(_),
+                ..
+            }) => Err(Error::LeaseNotFound(lease)),
             kept => Ok(kept.map(drop)?),
         }
     }
 
     async fn revoke(&self, lease: LeaseId) -> Result<()> {
         let id = signed(lease.0);
-        let revoked = call("revoke a lease", Retry::IfNotSent, self.lease.clone(), |mut client| async move {
-            client.revoke(id).await
-        })
+        let revoked = call(
+            "revoke a lease",
+            Retry::IfNotSent,
+            self.lease.clone(),
+            |mut client| async move { client.revoke(id).await },
+        )
         .await;
         match revoked {
             Err(error) if is_not_found(&error) => Err(Error::LeaseNotFound(lease)),
@@ -355,10 +440,12 @@ impl Store for EtcdStore {
     }
 
     async fn size(&self) -> Result<Size> {
-        let status =
-            call("read its status", Retry::Always, self.maintenance.clone(), |mut client| async move {
-                client.status().await
-            });
+        let status = call(
+            "read its status",
+            Retry::Always,
+            self.maintenance.clone(),
+            |mut client| async move { client.status().await },
+        );
         let status = status.await?;
         let name = |alarm: AlarmType| match alarm {
             AlarmType::Nospace => "NOSPACE",
@@ -368,7 +455,12 @@ impl Store for EtcdStore {
         Ok(Size {
             bytes: convert::unsigned(status.db_size()),
             quota_bytes: limits::STORE_BYTES_MAX,
-            alarms: self.alarms().await?.iter().map(|member| name(member.alarm()).to_owned()).collect(),
+            alarms: self
+                .alarms()
+                .await?
+                .iter()
+                .map(|member| name(member.alarm()).to_owned())
+                .collect(),
         })
     }
 
@@ -380,7 +472,12 @@ impl Store for EtcdStore {
                 outcome = Err(error);
             }
         }
-        for raised in self.alarms().await?.iter().filter(|raised| raised.alarm() == AlarmType::Nospace) {
+        for raised in self
+            .alarms()
+            .await?
+            .iter()
+            .filter(|raised| raised.alarm() == AlarmType::Nospace)
+        {
             // Without a member id, etcd reports success but does nothing.
             let mut options = AlarmOptions::new();
             options.with_member(raised.member_id());
@@ -389,7 +486,9 @@ impl Store for EtcdStore {
                 Retry::Always,
                 (self.maintenance.clone(), options),
                 |(mut client, options)| async move {
-                    client.alarm(AlarmAction::Deactivate, AlarmType::Nospace, Some(options)).await
+                    client
+                        .alarm(AlarmAction::Deactivate, AlarmType::Nospace, Some(options))
+                        .await
                 },
             );
             lifted.await?;
@@ -402,9 +501,12 @@ impl Store for EtcdStore {
             return Ok(());
         }
         let theirs = self.base.to_etcd(revision);
-        let compacted = call("compact", Retry::Always, self.kv.clone(), |mut kv| async move {
-            kv.compact(theirs, None).await
-        })
+        let compacted = call(
+            "compact",
+            Retry::Always,
+            self.kv.clone(),
+            |mut kv| async move { kv.compact(theirs, None).await },
+        )
         .await;
         match compacted {
             Err(error) if is_compacted(&error) => Ok(()),
@@ -424,7 +526,11 @@ fn request(txn: &Txn, base: RevisionOffset) -> etcd_client::Txn {
         .checks
         .iter()
         .map(|check| {
-            Compare::mod_revision(convert::key(&check.key), CompareOp::Equal, base.to_etcd(check.revision))
+            Compare::mod_revision(
+                convert::key(&check.key),
+                CompareOp::Equal,
+                base.to_etcd(check.revision),
+            )
         })
         .collect();
     let then: Vec<_> = txn
@@ -432,7 +538,8 @@ fn request(txn: &Txn, base: RevisionOffset) -> etcd_client::Txn {
         .iter()
         .map(|write| match write {
             Write::Put { key, value, lease } => {
-                let options = PutOptions::new().with_lease(lease.map_or(0, |lease| signed(lease.0)));
+                let options =
+                    PutOptions::new().with_lease(lease.map_or(0, |lease| signed(lease.0)));
                 TxnOp::put(convert::key(key), value.to_vec(), Some(options))
             }
             Write::Raise { key, value } => {
@@ -446,7 +553,15 @@ fn request(txn: &Txn, base: RevisionOffset) -> etcd_client::Txn {
     let or_else: Vec<_> = txn
         .checks
         .iter()
-        .map(|check| TxnOp::get(convert::key(&check.key), Some(GetOptions::new().with_keys_only())))
+        .map(|check| {
+            TxnOp::get(
+                convert::key(&check.key),
+                Some(GetOptions::new().with_keys_only()),
+            )
+        })
         .collect();
-    etcd_client::Txn::new().when(when).and_then(then).or_else(or_else)
+    etcd_client::Txn::new()
+        .when(when)
+        .and_then(then)
+        .or_else(or_else)
 }

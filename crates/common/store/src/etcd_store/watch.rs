@@ -55,8 +55,20 @@ pub(super) fn start(
     after: Revision,
 ) -> Watch {
     let (reader, batches) = mpsc::channel(BATCHES_MAX);
-    tokio::spawn(Follower { store, client, base, prefix: prefix.to_owned(), after, reader }.run());
-    Watch::new(unfold(batches, async |mut batches| batches.recv().await.map(|batch| (batch, batches))))
+    tokio::spawn(
+        Follower {
+            store,
+            client,
+            base,
+            prefix: prefix.to_owned(),
+            after,
+            reader,
+        }
+        .run(),
+    );
+    Watch::new(unfold(batches, async |mut batches| {
+        batches.recv().await.map(|batch| (batch, batches))
+    }))
 }
 
 impl Follower {
@@ -96,7 +108,9 @@ impl Follower {
         // After a restore the store's revision may be lower than the reader's, and etcd would wait without an
         // error.
         match self.store.revision().await {
-            Ok(revision) if revision < self.after => return End::Lost(Error::Compacted { oldest: revision }),
+            Ok(revision) if revision < self.after => {
+                return End::Lost(Error::Compacted { oldest: revision });
+            }
             Ok(_) => {}
             Err(error) => return End::Broken(error),
         }
@@ -109,9 +123,18 @@ impl Follower {
             // events.
             .with_progress_notify();
         let mut client = self.client.clone();
-        let watching = timeout(CALL_TIMEOUT, client.watch(convert::key(&self.prefix), Some(options)));
+        let watching = timeout(
+            CALL_TIMEOUT,
+            client.watch(convert::key(&self.prefix), Some(options)),
+        );
         let Ok(watching) = watching.await else {
-            return End::Broken(call::Failure::TimedOut { action: "watch", limit: CALL_TIMEOUT }.into());
+            return End::Broken(
+                call::Failure::TimedOut {
+                    action: "watch",
+                    limit: CALL_TIMEOUT,
+                }
+                .into(),
+            );
         };
         let mut stream = match watching {
             Ok(stream) => stream,
@@ -150,7 +173,8 @@ impl Follower {
         }
         if response.events().is_empty() && !response.created() {
             let header = response.header();
-            let progress = header.map_or(self.after, |header| self.base.to_store(header.revision()));
+            let progress =
+                header.map_or(self.after, |header| self.base.to_store(header.revision()));
             debug!(prefix = self.prefix, %progress, "watch progress");
             self.after = self.after.max(progress);
         }
@@ -181,11 +205,16 @@ fn batches(response: &WatchResponse, after: Revision, base: RevisionOffset) -> R
         }
         let event = match event.event_type() {
             EventType::Put => Event::Put(entry(kv, base)?),
-            EventType::Delete => Event::Delete { key: store_key(kv)? },
+            EventType::Delete => Event::Delete {
+                key: store_key(kv)?,
+            },
         };
         match batches.last_mut() {
             Some(batch) if batch.revision == revision => batch.events.push(event),
-            _ => batches.push(Batch { revision, events: vec![event] }),
+            _ => batches.push(Batch {
+                revision,
+                events: vec![event],
+            }),
         }
     }
     for batch in &mut batches {

@@ -15,8 +15,8 @@ use tracing::info;
 use super::leases::Leases;
 use super::session;
 use super::tables::{
-    ENTRIES, FIRST_REVISION, FORMAT, HISTORY, LEASE_KEYS, LEASES, META, META_COMPACTED, META_FORMAT,
-    META_REVISION, RedbResult, meta,
+    ENTRIES, FIRST_REVISION, FORMAT, HISTORY, LEASE_KEYS, LEASES, META, META_COMPACTED,
+    META_FORMAT, META_REVISION, RedbResult, meta,
 };
 use crate::{Error, LeaseId, Result};
 
@@ -49,17 +49,29 @@ pub(super) async fn open(path: &Path) -> Result<OpenFile> {
 }
 
 fn open_blocking(path: &Path) -> Result<OpenFile> {
-    let exists = path.try_exists().map_err(|cause| Error::unavailable("open its file", cause))?;
-    let database = if exists { open_database(path)? } else { create(path)? };
-    let (revision, leases) =
-        read_start(&database, path).map_err(|error| Error::unavailable("read its file", error))??;
-    Ok(OpenFile { database, revision, leases })
+    let exists = path
+        .try_exists()
+        .map_err(|cause| Error::unavailable("open its file", cause))?;
+    let database = if exists {
+        open_database(path)?
+    } else {
+        create(path)?
+    };
+    let (revision, leases) = read_start(&database, path)
+        .map_err(|error| Error::unavailable("read its file", error))??;
+    Ok(OpenFile {
+        database,
+        revision,
+        leases,
+    })
 }
 
 fn open_database(path: &Path) -> Result<Database> {
     match Builder::new().set_cache_size(CACHE_BYTES).create(path) {
         Ok(database) => Ok(database),
-        Err(DatabaseError::DatabaseAlreadyOpen) => Err(Error::Locked { path: path.to_owned() }),
+        Err(DatabaseError::DatabaseAlreadyOpen) => Err(Error::Locked {
+            path: path.to_owned(),
+        }),
         Err(error) => Err(Error::unavailable("open its file", error)),
     }
 }
@@ -84,18 +96,26 @@ fn create(path: &Path) -> Result<Database> {
     // Unlike a rename, a link cannot replace a store that another process has just created.
     match fs::hard_link(&temp_path, path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-            return Err(Error::Locked { path: path.to_owned() });
+            return Err(Error::Locked {
+                path: path.to_owned(),
+            });
         }
         outcome => outcome.map_err(unavailable)?,
     }
     fs::remove_file(&temp_path).map_err(unavailable)?;
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(unavailable)?;
+    File::open(dir)
+        .and_then(|dir| dir.sync_all())
+        .map_err(unavailable)?;
     info!(path = %path.display(), "created a new store");
     Ok(database)
 }
 
 /// Creates a file with `entries`, all at `revision`.
-pub(super) fn create_with(path: &Path, revision: Revision, entries: &[(String, Bytes)]) -> Result<()> {
+pub(super) fn create_with(
+    path: &Path,
+    revision: Revision,
+    entries: &[(String, Bytes)],
+) -> Result<()> {
     let database = create(path)?;
     fill(&database, revision, entries).map_err(|error| Error::unavailable("create its file", error))
 }
@@ -139,13 +159,20 @@ fn read_start(database: &Database, path: &Path) -> RedbResult<Result<(Revision, 
     };
     if format != FORMAT {
         let detail = format!("unsupported format version {format}; expected {FORMAT}");
-        return Ok(Err(Error::Corrupt { key: path.display().to_string(), detail }));
+        return Ok(Err(Error::Corrupt {
+            key: path.display().to_string(),
+            detail,
+        }));
     }
     let mut leases = Leases::default();
     let now = Instant::now();
     for row in transaction.open_table(LEASES)?.iter()? {
         let (lease, ttl_seconds) = row?;
-        leases.insert(LeaseId(lease.value()), Duration::from_secs(ttl_seconds.value().into()), now);
+        leases.insert(
+            LeaseId(lease.value()),
+            Duration::from_secs(ttl_seconds.value().into()),
+            now,
+        );
     }
     transaction.abort()?;
     Ok(Ok((Revision(revision), leases)))

@@ -11,7 +11,9 @@ use futures_util::stream::{Stream, try_unfold};
 use redb::{Database, ReadableDatabase};
 
 use super::shared::Shared;
-use super::tables::{HISTORY, META, META_COMPACTED, META_REVISION, RedbResult, event, event_bytes, meta};
+use super::tables::{
+    HISTORY, META, META_COMPACTED, META_REVISION, RedbResult, event, event_bytes, meta,
+};
 use crate::{Batch, Error, Result};
 
 /// Bytes of events per page. A revision is never split, so a page can exceed this by one transaction.
@@ -31,28 +33,38 @@ pub(super) fn follow(
     after: Revision,
 ) -> impl Stream<Item = Result<Batch>> + Send + 'static {
     let revisions = shared.revisions();
-    let page = Page { batches: VecDeque::new(), end: after };
-    try_unfold((Arc::downgrade(shared), revisions, page), move |(shared, mut revisions, mut page)| {
-        let prefix = prefix.clone();
-        async move {
-            loop {
-                if let Some(batch) = page.batches.pop_front() {
-                    return Ok(Some((batch, (shared, revisions, page))));
-                }
-                if *revisions.borrow_and_update() > page.end {
-                    let (prefix, end) = (prefix.clone(), page.end);
-                    let shared = shared.upgrade().ok_or(Error::Closed)?;
-                    page = shared.read(move |database| read_page(database, &prefix, end)).await??;
-                } else if revisions.changed().await.is_err() {
-                    return Err(ended(&shared));
+    let page = Page {
+        batches: VecDeque::new(),
+        end: after,
+    };
+    try_unfold(
+        (Arc::downgrade(shared), revisions, page),
+        move |(shared, mut revisions, mut page)| {
+            let prefix = prefix.clone();
+            async move {
+                loop {
+                    if let Some(batch) = page.batches.pop_front() {
+                        return Ok(Some((batch, (shared, revisions, page))));
+                    }
+                    if *revisions.borrow_and_update() > page.end {
+                        let (prefix, end) = (prefix.clone(), page.end);
+                        let shared = shared.upgrade().ok_or(Error::Closed)?;
+                        page = shared
+                            .read(move |database| read_page(database, &prefix, end))
+                            .await??;
+                    } else if revisions.changed().await.is_err() {
+                        return Err(ended(&shared));
+                    }
                 }
             }
-        }
-    })
+        },
+    )
 }
 
 fn ended(shared: &Weak<Shared>) -> Error {
-    shared.upgrade().map_or(Error::Closed, |shared| shared.terminal_error())
+    shared
+        .upgrade()
+        .map_or(Error::Closed, |shared| shared.terminal_error())
 }
 
 /// Rejects a watch whose start revision is compacted or in the future.
@@ -61,7 +73,13 @@ pub(super) fn check_start(database: &Database, after: Revision) -> RedbResult<Re
     let table = transaction.open_table(META)?;
     let (compacted, revision) = (meta(&table, META_COMPACTED)?, meta(&table, META_REVISION)?);
     let kept = compacted <= after.0 && after.0 <= revision;
-    Ok(if kept { Ok(()) } else { Err(Error::Compacted { oldest: Revision(compacted) }) })
+    Ok(if kept {
+        Ok(())
+    } else {
+        Err(Error::Compacted {
+            oldest: Revision(compacted),
+        })
+    })
 }
 
 fn read_page(database: &Database, prefix: &str, after: Revision) -> RedbResult<Result<Page>> {
@@ -69,9 +87,14 @@ fn read_page(database: &Database, prefix: &str, after: Revision) -> RedbResult<R
     let table = transaction.open_table(META)?;
     let compacted = meta(&table, META_COMPACTED)?;
     if after.0 < compacted {
-        return Ok(Err(Error::Compacted { oldest: Revision(compacted) }));
+        return Ok(Err(Error::Compacted {
+            oldest: Revision(compacted),
+        }));
     }
-    let mut page = Page { batches: VecDeque::new(), end: after };
+    let mut page = Page {
+        batches: VecDeque::new(),
+        end: after,
+    };
     let mut bytes = 0;
     for row in transaction.open_table(HISTORY)?.range((after.0 + 1, 0)..)? {
         let (position, row) = row?;
@@ -86,7 +109,10 @@ fn read_page(database: &Database, prefix: &str, after: Revision) -> RedbResult<R
         bytes += event_bytes(row.0, row.3);
         match page.batches.back_mut() {
             Some(batch) if batch.revision == page.end => batch.events.push(event(revision, row)),
-            _ => page.batches.push_back(Batch { revision: page.end, events: vec![event(revision, row)] }),
+            _ => page.batches.push_back(Batch {
+                revision: page.end,
+                events: vec![event(revision, row)],
+            }),
         }
     }
     page.end = Revision(meta(&table, META_REVISION)?);

@@ -47,7 +47,11 @@ impl Leases {
 
     /// Expired leases, earliest first.
     pub(super) fn due(&self, now: Instant) -> Vec<LeaseId> {
-        self.by_deadline.iter().take_while(|(deadline, _)| *deadline <= now).map(|(_, id)| *id).collect()
+        self.by_deadline
+            .iter()
+            .take_while(|(deadline, _)| *deadline <= now)
+            .map(|(_, id)| *id)
+            .collect()
     }
 }
 
@@ -66,7 +70,10 @@ mod tests {
         assert!(leases.keep_alive(LeaseId(2), at(2)));
         assert_eq!(leases.due(at(4)), []);
         assert_eq!(leases.due(at(5)), [LeaseId(1), LeaseId(2)]);
-        assert!(!leases.keep_alive(LeaseId(2), at(5)), "a lease that is due cannot be revived");
+        assert!(
+            !leases.keep_alive(LeaseId(2), at(5)),
+            "a lease that is due cannot be revived"
+        );
         leases.remove(LeaseId(1));
         leases.remove(LeaseId(2));
         assert_eq!(leases.next_deadline(), None);

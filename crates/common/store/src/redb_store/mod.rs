@@ -42,12 +42,24 @@ impl RedbStore {
     pub async fn open(path: impl AsRef<Path>) -> Result<Self> {
         let opened = file::open(path.as_ref()).await?;
         let (revision, latest) = watch::channel(opened.revision);
-        let shared = Arc::new(Shared { database: opened.database, revision: latest, fault: OnceLock::new() });
+        let shared = Arc::new(Shared {
+            database: opened.database,
+            revision: latest,
+            fault: OnceLock::new(),
+        });
         let (commands, waiting) = mpsc::channel(COMMANDS_MAX);
-        let writer =
-            Writer { shared: Arc::clone(&shared), commands: waiting, revision, leases: opened.leases };
+        let writer = Writer {
+            shared: Arc::clone(&shared),
+            commands: waiting,
+            revision,
+            leases: opened.leases,
+        };
         tokio::spawn(writer.run());
-        Ok(Self { path: path.as_ref().to_owned(), shared, commands })
+        Ok(Self {
+            path: path.as_ref().to_owned(),
+            shared,
+            commands,
+        })
     }
 
     /// Creates a new file with `entries` at `revision` and no earlier history.
@@ -57,11 +69,15 @@ impl RedbStore {
         entries: Vec<(String, Bytes)>,
     ) -> Result<()> {
         let path = path.as_ref().to_owned();
-        let created = tokio::task::spawn_blocking(move || file::create_with(&path, revision, &entries)).await;
+        let created =
+            tokio::task::spawn_blocking(move || file::create_with(&path, revision, &entries)).await;
         created.map_err(|panic| Error::unavailable("create its file", panic))?
     }
 
-    async fn submit<T>(&self, command: impl FnOnce(oneshot::Sender<Result<T>>) -> Command) -> Result<T> {
+    async fn submit<T>(
+        &self,
+        command: impl FnOnce(oneshot::Sender<Result<T>>) -> Command,
+    ) -> Result<T> {
         let (response, outcome) = oneshot::channel();
         if self.commands.send(command(response)).await.is_ok()
             && let Ok(outcome) = outcome.await
@@ -82,7 +98,9 @@ impl Store for RedbStore {
         self.shared
             .read(move |database| {
                 let entries = database.begin_read()?.open_table(ENTRIES)?;
-                Ok(entries.get(key.as_str())?.map(|row| entry(&key, row.value())))
+                Ok(entries
+                    .get(key.as_str())?
+                    .map(|row| entry(&key, row.value())))
             })
             .await
     }
@@ -90,31 +108,46 @@ impl Store for RedbStore {
     async fn list(&self, prefix: &str) -> Result<Listing> {
         limits::check_prefix(prefix)?;
         let prefix = prefix.to_owned();
-        self.shared.read(move |database| list(database, &prefix)).await
+        self.shared
+            .read(move |database| list(database, &prefix))
+            .await
     }
 
     async fn transact(&self, txn: Txn) -> Result<TxnOutcome> {
         limits::check_txn(&txn)?;
-        self.submit(|response| Command::Transact(txn, response)).await
+        self.submit(|response| Command::Transact(txn, response))
+            .await
     }
 
     async fn watch(&self, prefix: &str, after: Revision) -> Result<Watch> {
         limits::check_prefix(prefix)?;
-        self.shared.read(move |database| history::check_start(database, after)).await??;
-        Ok(Watch::new(history::follow(&self.shared, prefix.to_owned(), after)))
+        self.shared
+            .read(move |database| history::check_start(database, after))
+            .await??;
+        Ok(Watch::new(history::follow(
+            &self.shared,
+            prefix.to_owned(),
+            after,
+        )))
     }
 
     async fn grant(&self, ttl: Duration) -> Result<LeaseId> {
         let ttl_seconds = limits::lease_ttl_seconds(ttl)?;
-        self.submit(|response| Command::Grant { ttl_seconds, response }).await
+        self.submit(|response| Command::Grant {
+            ttl_seconds,
+            response,
+        })
+        .await
     }
 
     async fn keep_alive(&self, lease: LeaseId) -> Result<()> {
-        self.submit(|response| Command::KeepAlive(lease, response)).await
+        self.submit(|response| Command::KeepAlive(lease, response))
+            .await
     }
 
     async fn revoke(&self, lease: LeaseId) -> Result<()> {
-        self.submit(|response| Command::Revoke(lease, response)).await
+        self.submit(|response| Command::Revoke(lease, response))
+            .await
     }
 
     fn is_shared(&self) -> bool {
@@ -130,7 +163,11 @@ impl Store for RedbStore {
         let meta = tokio::task::spawn_blocking(move || std::fs::metadata(path)).await;
         let meta = meta.map_err(|panic| Error::unavailable("measure its file", panic))?;
         let meta = meta.map_err(|cause| Error::unavailable("measure its file", cause))?;
-        Ok(Size { bytes: meta.len(), quota_bytes: limits::STORE_BYTES_MAX, alarms: Vec::new() })
+        Ok(Size {
+            bytes: meta.len(),
+            quota_bytes: limits::STORE_BYTES_MAX,
+            alarms: Vec::new(),
+        })
     }
 
     async fn reclaim(&self) -> Result<()> {
@@ -139,7 +176,8 @@ impl Store for RedbStore {
     }
 
     async fn compact(&self, revision: Revision) -> Result<()> {
-        self.submit(|response| Command::Compact(revision, response)).await
+        self.submit(|response| Command::Compact(revision, response))
+            .await
     }
 }
 
@@ -154,5 +192,8 @@ fn list(database: &Database, prefix: &str) -> RedbResult<Listing> {
         entries.push(entry(key.value(), row.value()));
     }
     let revision = meta(&transaction.open_table(META)?, META_REVISION)?;
-    Ok(Listing { entries, revision: Revision(revision) })
+    Ok(Listing {
+        entries,
+        revision: Revision(revision),
+    })
 }

@@ -4,8 +4,8 @@ use dujiang_api::Revision;
 use redb::{Durability, ReadableTable, ReadableTableMetadata, Table, WriteTransaction};
 
 use super::tables::{
-    ENTRIES, EntryRow, EventRow, HISTORY, LEASE_KEYS, LEASES, META, META_COMPACTED, META_HISTORY_BYTES,
-    META_LEASE, META_REVISION, RedbResult, entry, event_bytes, meta,
+    ENTRIES, EntryRow, EventRow, HISTORY, LEASE_KEYS, LEASES, META, META_COMPACTED,
+    META_HISTORY_BYTES, META_LEASE, META_REVISION, RedbResult, entry, event_bytes, meta,
 };
 use crate::{Check, Entry, Error, LeaseId, Result, Txn, TxnOutcome, Write};
 
@@ -78,11 +78,16 @@ impl<'t> Session<'t> {
         for Check { key, revision } in &txn.checks {
             let current = self.get(key)?;
             if current.as_ref().map_or(Revision(0), |entry| entry.revision) != *revision {
-                return Ok(Ok(TxnOutcome::Conflict { key: key.clone(), current }));
+                return Ok(Ok(TxnOutcome::Conflict {
+                    key: key.clone(),
+                    current,
+                }));
             }
         }
         for write in &txn.writes {
-            if let Write::Put { lease: Some(lease), .. } = write
+            if let Write::Put {
+                lease: Some(lease), ..
+            } = write
                 && self.leases.get(lease.0)?.is_none()
             {
                 return Ok(Err(Error::LeaseNotFound(*lease)));
@@ -92,9 +97,10 @@ impl<'t> Session<'t> {
         for write in &txn.writes {
             let changes = match write {
                 Write::Put { .. } => true,
-                Write::Raise { key, value } => {
-                    self.entries.get(key.as_str())?.is_some_and(|row| row.value().3 < &value[..])
-                }
+                Write::Raise { key, value } => self
+                    .entries
+                    .get(key.as_str())?
+                    .is_some_and(|row| row.value().3 < &value[..]),
                 Write::Delete { key } => self.entries.get(key.as_str())?.is_some(),
             };
             if changes {
@@ -147,8 +153,10 @@ impl<'t> Session<'t> {
     /// Discards the history up to and including `revision`.
     pub(super) fn compact(&mut self, revision: Revision) -> RedbResult<Result<()>> {
         if revision.0 > self.revision {
-            let detail =
-                format!("cannot compact future revision {revision}; the store is at {}", self.revision);
+            let detail = format!(
+                "cannot compact future revision {revision}; the store is at {}",
+                self.revision
+            );
             return Ok(Err(Error::Invalid { detail }));
         }
         if revision.0 > self.compacted {
@@ -169,13 +177,17 @@ impl<'t> Session<'t> {
     }
 
     fn put(&mut self, key: &str, value: &[u8], lease: u64) -> RedbResult<()> {
-        let old = self.entries.get(key)?.map(|row| (row.value().1, row.value().2));
+        let old = self
+            .entries
+            .get(key)?
+            .map(|row| (row.value().1, row.value().2));
         let created = old.map_or(self.revision, |(created, _)| created);
         let old_lease = old.map_or(0, |(_, lease)| lease);
         if old_lease != lease {
             self.rebind(key, old_lease, lease)?;
         }
-        self.entries.insert(key, (self.revision, created, lease, value))?;
+        self.entries
+            .insert(key, (self.revision, created, lease, value))?;
         self.record(key, created, lease, value)
     }
 
@@ -196,7 +208,8 @@ impl<'t> Session<'t> {
     }
 
     fn record(&mut self, key: &str, created: u64, lease: u64, value: &[u8]) -> RedbResult<()> {
-        self.history.insert((self.revision, self.event), (key, created, lease, value))?;
+        self.history
+            .insert((self.revision, self.event), (key, created, lease, value))?;
         self.event += 1;
         self.history_bytes += event_bytes(key, value);
         Ok(())
@@ -205,7 +218,13 @@ impl<'t> Session<'t> {
     /// Drops whole revisions, oldest first, until the history is within its bounds.
     fn trim(&mut self) -> RedbResult<()> {
         while self.history.len()? > HISTORY_EVENTS_MAX || self.history_bytes > HISTORY_BYTES_MAX {
-            let Some(oldest) = self.history.first()?.map(|(position, _)| position.value().0) else { break };
+            let Some(oldest) = self
+                .history
+                .first()?
+                .map(|(position, _)| position.value().0)
+            else {
+                break;
+            };
             self.discard_history(oldest)?;
         }
         Ok(())
@@ -213,10 +232,11 @@ impl<'t> Session<'t> {
 
     fn discard_history(&mut self, revision: u64) -> RedbResult<()> {
         let mut bytes = 0;
-        self.history.retain_in((0, 0)..=(revision, u32::MAX), |_, (key, _, _, value)| {
-            bytes += event_bytes(key, value);
-            false
-        })?;
+        self.history
+            .retain_in((0, 0)..=(revision, u32::MAX), |_, (key, _, _, value)| {
+                bytes += event_bytes(key, value);
+                false
+            })?;
         self.history_bytes = self.history_bytes.saturating_sub(bytes);
         self.compacted = revision;
         Ok(())

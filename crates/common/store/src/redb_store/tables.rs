@@ -61,7 +61,9 @@ pub(super) fn entry(key: &str, (revision, created, lease, value): (u64, u64, u64
 /// The event of a row.
 pub(super) fn event(revision: u64, (key, created, lease, value): (&str, u64, u64, &[u8])) -> Event {
     if created == 0 {
-        Event::Delete { key: key.to_owned() }
+        Event::Delete {
+            key: key.to_owned(),
+        }
     } else {
         Event::Put(entry(key, (revision, created, lease, value)))
     }

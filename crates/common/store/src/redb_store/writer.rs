@@ -22,7 +22,10 @@ pub(super) const COMMANDS_MAX: usize = 64;
 #[derive(Debug)]
 pub(super) enum Command {
     Transact(Txn, oneshot::Sender<Result<TxnOutcome>>),
-    Grant { ttl_seconds: u32, response: oneshot::Sender<Result<LeaseId>> },
+    Grant {
+        ttl_seconds: u32,
+        response: oneshot::Sender<Result<LeaseId>>,
+    },
     KeepAlive(LeaseId, oneshot::Sender<Result<()>>),
     Revoke(LeaseId, oneshot::Sender<Result<()>>),
     Compact(Revision, oneshot::Sender<Result<()>>),
@@ -76,7 +79,8 @@ impl Writer {
                 continue;
             }
             let shared = Arc::clone(&self.shared);
-            let applied = tokio::task::spawn_blocking(move || apply(&shared.database, &due, commands)).await;
+            let applied =
+                tokio::task::spawn_blocking(move || apply(&shared.database, &due, commands)).await;
             match applied {
                 Ok(Ok(applied)) => self.publish(applied),
                 Ok(Err(error)) => return self.fail(Error::unavailable("write its file", error)),
@@ -99,7 +103,9 @@ impl Writer {
             self.admit(command, &mut waiting);
         }
         for _ in 1..COMMANDS_MAX {
-            let Ok(command) = self.commands.try_recv() else { break };
+            let Ok(command) = self.commands.try_recv() else {
+                break;
+            };
             self.admit(command, &mut waiting);
         }
         Some(waiting)
@@ -109,7 +115,15 @@ impl Writer {
     fn admit(&mut self, command: Command, waiting: &mut Vec<Command>) {
         if let Command::KeepAlive(lease, response) = command {
             let alive = self.leases.keep_alive(lease, Instant::now());
-            Reply::Done(response, if alive { Ok(()) } else { Err(Error::LeaseNotFound(lease)) }).send();
+            Reply::Done(
+                response,
+                if alive {
+                    Ok(())
+                } else {
+                    Err(Error::LeaseNotFound(lease))
+                },
+            )
+            .send();
         } else {
             waiting.push(command);
         }
@@ -119,7 +133,8 @@ impl Writer {
     fn publish(&mut self, applied: Commit) {
         let now = Instant::now();
         for (lease, ttl_seconds) in applied.granted {
-            self.leases.insert(lease, Duration::from_secs(ttl_seconds.into()), now);
+            self.leases
+                .insert(lease, Duration::from_secs(ttl_seconds.into()), now);
         }
         for lease in applied.ended {
             self.leases.remove(lease);
@@ -133,7 +148,10 @@ impl Writer {
     }
 
     fn fail(self, error: Error) {
-        error!(error = &error as &dyn std::error::Error, "cannot write the store's file; restart the server");
+        error!(
+            error = &error as &dyn std::error::Error,
+            "cannot write the store's file; restart the server"
+        );
         self.shared.fail(error);
     }
 }
@@ -162,7 +180,10 @@ fn apply(database: &Database, due: &[LeaseId], commands: Vec<Command>) -> RedbRe
 fn execute(session: &mut Session<'_>, command: Command, applied: &mut Commit) -> RedbResult<()> {
     let reply = match command {
         Command::Transact(txn, response) => Reply::Transact(response, session.transact(&txn)?),
-        Command::Grant { ttl_seconds, response } => {
+        Command::Grant {
+            ttl_seconds,
+            response,
+        } => {
             let lease = session.grant(ttl_seconds)?;
             applied.granted.push((lease, ttl_seconds));
             Reply::Grant(response, lease)
@@ -170,7 +191,14 @@ fn execute(session: &mut Session<'_>, command: Command, applied: &mut Commit) ->
         Command::Revoke(lease, response) => {
             let existed = session.end_lease(lease)?;
             applied.ended.push(lease);
-            Reply::Done(response, if existed { Ok(()) } else { Err(Error::LeaseNotFound(lease)) })
+            Reply::Done(
+                response,
+                if existed {
+                    Ok(())
+                } else {
+                    Err(Error::LeaseNotFound(lease))
+                },
+            )
         }
         Command::Compact(revision, response) => Reply::Done(response, session.compact(revision)?),
         Command::KeepAlive(..) => unreachable!("handled in admit"),

@@ -35,7 +35,11 @@ async fn get(mut stream: impl AsyncRead + AsyncWrite + Unpin, path: &str) -> Str
         stream.read_to_end(&mut response).await
     };
     // A rejected connection is reset.
-    drop(timeout(DEADLINE, exchange).await.expect("the server neither responded nor closed"));
+    drop(
+        timeout(DEADLINE, exchange)
+            .await
+            .expect("the server neither responded nor closed"),
+    );
     String::from_utf8_lossy(&response).into_owned()
 }
 
@@ -53,19 +57,34 @@ async fn get_as(subject: &Identity, url: &str, path: &str) -> String {
 fn anonymous(authority: &TestCa) -> TlsConnector {
     let mut roots = RootCertStore::empty();
     let certificate = authority.ca().certificate().to_owned();
-    roots.add(CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap()).unwrap();
-    let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-    let config = config.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
+    roots
+        .add(CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap())
+        .unwrap();
+    let config =
+        ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let config = config
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots);
     TlsConnector::from(Arc::new(config.with_no_client_auth()))
 }
 
 /// An identity issued by one CA that trusts another.
-fn cross_ca_identity(issuer: &TestCa, trusted: &TestCa, subject: &str) -> (tempfile::TempDir, Identity) {
+fn cross_ca_identity(
+    issuer: &TestCa,
+    trusted: &TestCa,
+    subject: &str,
+) -> (tempfile::TempDir, Identity) {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("identity.pem");
     let bundle = issuer.bundle(subject);
-    std::fs::write(&path, bundle.to_pem().replace(bundle.ca_certificate(), trusted.ca().certificate()))
-        .unwrap();
+    std::fs::write(
+        &path,
+        bundle
+            .to_pem()
+            .replace(bundle.ca_certificate(), trusted.ca().certificate()),
+    )
+    .unwrap();
     let identity = Identity::from_file(&path).unwrap();
     (dir, identity)
 }
@@ -73,7 +92,10 @@ fn cross_ca_identity(issuer: &TestCa, trusted: &TestCa, subject: &str) -> (tempf
 #[tokio::test]
 async fn requires_store_certificate() {
     let server = EtcdServer::start().await;
-    let ports = [(server.endpoint(), "/health"), (server.peer_endpoint(), "/members")];
+    let ports = [
+        (server.endpoint(), "/health"),
+        (server.peer_endpoint(), "/members"),
+    ];
     let member = server.authority.identity("dc/a/store");
     for (port, path) in &ports {
         // A member is accepted on both ports.
@@ -83,24 +105,43 @@ async fn requires_store_certificate() {
         let plain = get(TcpStream::connect(address(port)).await.unwrap(), path).await;
         assert!(!plain.contains("200 OK"), "in plain text: {plain}");
         let stream = TcpStream::connect(address(port)).await.unwrap();
-        let response = match anonymous(&server.authority).connect(address(port).ip().into(), stream).await {
+        let response = match anonymous(&server.authority)
+            .connect(address(port).ip().into(), stream)
+            .await
+        {
             Ok(stream) => get(stream, path).await,
             Err(_) => String::new(),
         };
-        assert_eq!(response, "", "{port} accepted a client without a certificate");
+        assert_eq!(
+            response, "",
+            "{port} accepted a client without a certificate"
+        );
 
         // No certificate from the platform CA is accepted.
         let platform = TestCa::default();
-        for subject in
-            ["dc/a/store", "control", "dc/a/agent", "dc/a/gateway", "dc/a/application/shop", "operator/zhang"]
-        {
+        for subject in [
+            "dc/a/store",
+            "control",
+            "dc/a/agent",
+            "dc/a/gateway",
+            "dc/a/application/shop",
+            "operator/zhang",
+        ] {
             let (_dir, stranger) = cross_ca_identity(&platform, &server.authority, subject);
-            assert_eq!(get_as(&stranger, port, path).await, "", "{port} accepted {subject} from another CA");
+            assert_eq!(
+                get_as(&stranger, port, path).await,
+                "",
+                "{port} accepted {subject} from another CA"
+            );
         }
     }
     // A control server is a client, not a member.
     let client = server.client();
-    assert!(get_as(&client, &ports[0].0, ports[0].1).await.starts_with("HTTP/1.1 200 "));
+    assert!(
+        get_as(&client, &ports[0].0, ports[0].1)
+            .await
+            .starts_with("HTTP/1.1 200 ")
+    );
     assert_eq!(get_as(&client, &ports[1].0, ports[1].1).await, "");
 }
 
@@ -108,7 +149,9 @@ async fn requires_store_certificate() {
 async fn rejects_untrusted_server() {
     let server = EtcdServer::start().await;
     let (_dir, misled) = cross_ca_identity(&server.authority, &TestCa::default(), "control");
-    let rejected = timeout(DEADLINE, EtcdStore::connect(&[&server.endpoint()], &misled)).await.unwrap();
+    let rejected = timeout(DEADLINE, EtcdStore::connect(&[&server.endpoint()], &misled))
+        .await
+        .unwrap();
     assert!(rejected.is_err(), "the server certificate must be verified");
     server.connect().await;
 }
@@ -122,7 +165,10 @@ async fn survives_certificate_renewal() {
     let mut renewed = Instant::now();
     let first = server.authority.bundle("dc/a/store").not_after().unwrap();
     let store = server.connect().await;
-    let mut watch = store.watch("k", store.revision().await.unwrap()).await.unwrap();
+    let mut watch = store
+        .watch("k", store.revision().await.unwrap())
+        .await
+        .unwrap();
     let client = server.client();
     // Run past the first certificates' expiry, renewing well before it.
     while std::time::SystemTime::now() < first + Duration::from_secs(2) {
@@ -131,16 +177,38 @@ async fn survives_certificate_renewal() {
             renewed = Instant::now();
         }
         // Check both the existing connection and a new one.
-        let written = store.transact(Txn::new().put("k", "v")).await.unwrap().committed().unwrap();
-        assert_eq!(timeout(DEADLINE, watch.next()).await.unwrap().unwrap().revision, written);
-        let another = EtcdStore::connect(&[&server.endpoint()], &client).await.unwrap();
+        let written = store
+            .transact(Txn::new().put("k", "v"))
+            .await
+            .unwrap()
+            .committed()
+            .unwrap();
+        assert_eq!(
+            timeout(DEADLINE, watch.next())
+                .await
+                .unwrap()
+                .unwrap()
+                .revision,
+            written
+        );
+        let another = EtcdStore::connect(&[&server.endpoint()], &client)
+            .await
+            .unwrap();
         assert_eq!(another.revision().await.unwrap(), written);
         sleep(Duration::from_millis(100)).await;
     }
-    assert!(client.not_after() > first, "the client certificate was renewed too");
+    assert!(
+        client.not_after() > first,
+        "the client certificate was renewed too"
+    );
     // A restarted member loads the newest certificate.
     server.certify();
     server.stop().await;
     server.restart().await;
-    store.transact(Txn::new().put("k", "v")).await.unwrap().committed().unwrap();
+    store
+        .transact(Txn::new().put("k", "v"))
+        .await
+        .unwrap()
+        .committed()
+        .unwrap();
 }

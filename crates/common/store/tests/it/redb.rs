@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use dujiang_api::Revision;
 use dujiang_store::limits::TXN_OPS_MAX;
-use dujiang_store::{Batch, Check, Entry, Error, Event, RedbStore, Store, Txn, TxnOutcome, Watch, Write};
+use dujiang_store::{
+    Batch, Check, Entry, Error, Event, RedbStore, Store, Txn, TxnOutcome, Watch, Write,
+};
 use proptest::prelude::*;
 use tokio::time::timeout;
 
@@ -40,14 +42,23 @@ async fn bounds_history() {
     let rounds = HISTORY_EVENTS_MAX / TXN_OPS_MAX + 2;
     let mut revisions = vec![start];
     for round in 0..rounds {
-        let txn = (0..TXN_OPS_MAX).fold(Txn::new(), |txn, i| txn.put(format!("k{i}"), round.to_string()));
+        let txn = (0..TXN_OPS_MAX).fold(Txn::new(), |txn, i| {
+            txn.put(format!("k{i}"), round.to_string())
+        });
         revisions.push(commit(&store, txn).await);
     }
     let Err(Error::Compacted { oldest }) = store.watch("", start).await else {
         panic!("more was kept than {HISTORY_EVENTS_MAX} events")
     };
-    let kept = revisions.iter().filter(|revision| **revision > oldest).count();
-    assert_eq!(kept, HISTORY_EVENTS_MAX / TXN_OPS_MAX, "as many whole revisions as fit");
+    let kept = revisions
+        .iter()
+        .filter(|revision| **revision > oldest)
+        .count();
+    assert_eq!(
+        kept,
+        HISTORY_EVENTS_MAX / TXN_OPS_MAX,
+        "as many whole revisions as fit"
+    );
     let mut watch = store.watch("k7", oldest).await.unwrap();
     for revision in &revisions[revisions.len() - kept..] {
         assert_eq!(next(&mut watch).await.revision, *revision);
@@ -81,11 +92,17 @@ async fn rejects_foreign_file_unchanged() {
     for content in [&b"not a store"[..], &[0; 8192]] {
         std::fs::write(&path, content).unwrap();
         let rejected = RedbStore::open(&path).await;
-        assert!(matches!(rejected, Err(Error::Unavailable { .. })), "{rejected:?}");
+        assert!(
+            matches!(rejected, Err(Error::Unavailable { .. })),
+            "{rejected:?}"
+        );
         assert_eq!(std::fs::read(&path).unwrap(), content);
     }
     let rejected = RedbStore::open(dir.path()).await;
-    assert!(matches!(rejected, Err(Error::Unavailable { .. })), "{rejected:?}");
+    assert!(
+        matches!(rejected, Err(Error::Unavailable { .. })),
+        "{rejected:?}"
+    );
 }
 
 #[tokio::test]
@@ -96,7 +113,10 @@ async fn replaces_partial_file() {
     std::fs::write(nested.join("store.redb.new"), b"half").unwrap();
     let store = open(&nested).await;
     assert_eq!(store.revision().await.unwrap(), Revision(1));
-    let names: Vec<_> = std::fs::read_dir(&nested).unwrap().map(|file| file.unwrap().file_name()).collect();
+    let names: Vec<_> = std::fs::read_dir(&nested)
+        .unwrap()
+        .map(|file| file.unwrap().file_name())
+        .collect();
     assert_eq!(names, ["store.redb"]);
 }
 
@@ -106,22 +126,35 @@ async fn full_disk_loses_no_write() {
     let path = dir.path().join("store.redb");
     // Limit files to 4 MiB (in 512-byte blocks) and ignore SIGXFSZ, so that writes fail with an error.
     let child = Command::new("sh")
-        .args(["-c", "trap '' XFSZ; ulimit -f 8192; exec \"$0\" --exact \"$1\" --ignored --nocapture"])
+        .args([
+            "-c",
+            "trap '' XFSZ; ulimit -f 8192; exec \"$0\" --exact \"$1\" --ignored --nocapture",
+        ])
         .arg(std::env::current_exe().unwrap())
         .arg(CHILD_TEST)
         .env(CHILD_FILE, &path)
         .output()
         .unwrap();
     let output = String::from_utf8_lossy(&child.stdout);
-    assert!(child.status.success(), "{output}{}", String::from_utf8_lossy(&child.stderr));
-    let output = output.lines().find_map(|line| line.split("acknowledged ").nth(1)).unwrap();
+    assert!(
+        child.status.success(),
+        "{output}{}",
+        String::from_utf8_lossy(&child.stderr)
+    );
+    let output = output
+        .lines()
+        .find_map(|line| line.split("acknowledged ").nth(1))
+        .unwrap();
     let acknowledged: usize = output.parse().unwrap();
     assert!(acknowledged > 0);
     // Without the limit, all acknowledged writes are present and new ones succeed.
     let store = RedbStore::open(&path).await.unwrap();
     let listing = store.list("k").await.unwrap();
     let found = listing.entries.len();
-    assert!((acknowledged..=acknowledged + 1).contains(&found), "{found} found of {acknowledged}");
+    assert!(
+        (acknowledged..=acknowledged + 1).contains(&found),
+        "{found} found of {acknowledged}"
+    );
     assert!(commit(&store, Txn::new().put("k", "v")).await > listing.revision);
 }
 
@@ -142,8 +175,14 @@ async fn full_disk_writer() {
     assert!(matches!(full, Error::Unavailable { .. }), "{full:?}");
     println!("acknowledged {acknowledged}");
     // All later requests fail.
-    assert!(matches!(store.transact(Txn::new().delete("k")).await, Err(Error::Unavailable { .. })));
-    assert!(matches!(store.grant(DEADLINE).await, Err(Error::Unavailable { .. })));
+    assert!(matches!(
+        store.transact(Txn::new().delete("k")).await,
+        Err(Error::Unavailable { .. })
+    ));
+    assert!(matches!(
+        store.grant(DEADLINE).await,
+        Err(Error::Unavailable { .. })
+    ));
     let end = timeout(DEADLINE, async {
         loop {
             if let Err(end) = watch.next().await {
@@ -163,13 +202,25 @@ async fn parses_store_url() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("made").join("store.redb");
     let identity = dujiang_pki::testing::TestCa::default().identity("control");
-    let store = dujiang_store::open(&format!("redb:{}", path.display()), &identity).await.unwrap();
+    let store = dujiang_store::open(&format!("redb:{}", path.display()), &identity)
+        .await
+        .unwrap();
     assert_eq!(store.revision().await.unwrap(), Revision(1));
-    for url in
-        ["", "redb:", "etcd:", "redb", "mysql://a", "etcd:https://", "etcd: ", "etcd:http://127.0.0.1:2379"]
-    {
+    for url in [
+        "",
+        "redb:",
+        "etcd:",
+        "redb",
+        "mysql://a",
+        "etcd:https://",
+        "etcd: ",
+        "etcd:http://127.0.0.1:2379",
+    ] {
         let rejected = dujiang_store::open(url, &identity).await;
-        assert!(matches!(rejected, Err(Error::UrlInvalid { .. })), "{url}: {rejected:?}");
+        assert!(
+            matches!(rejected, Err(Error::UrlInvalid { .. })),
+            "{url}: {rejected:?}"
+        );
     }
 }
 
@@ -187,7 +238,10 @@ impl Model {
         for check in &txn.checks {
             let current = self.entries.get(&check.key);
             if current.map_or(Revision(0), |entry| entry.revision) != check.revision {
-                return TxnOutcome::Conflict { key: check.key.clone(), current: current.cloned() };
+                return TxnOutcome::Conflict {
+                    key: check.key.clone(),
+                    current: current.cloned(),
+                };
             }
         }
         let revision = Revision(self.revision + 1);
@@ -195,17 +249,34 @@ impl Model {
         for write in &txn.writes {
             match write {
                 Write::Put { key, value, lease } => {
-                    let created = self.entries.get(key).map_or(revision, |entry| entry.created);
-                    let entry =
-                        Entry { key: key.clone(), value: value.clone(), revision, created, lease: *lease };
+                    let created = self
+                        .entries
+                        .get(key)
+                        .map_or(revision, |entry| entry.created);
+                    let entry = Entry {
+                        key: key.clone(),
+                        value: value.clone(),
+                        revision,
+                        created,
+                        lease: *lease,
+                    };
                     self.entries.insert(key.clone(), entry.clone());
                     events.insert(key.clone(), Event::Put(entry));
                 }
                 Write::Raise { key, value } => {
-                    let Some(entry) = self.entries.get_mut(key).filter(|entry| entry.value < *value) else {
+                    let Some(entry) = self
+                        .entries
+                        .get_mut(key)
+                        .filter(|entry| entry.value < *value)
+                    else {
                         continue;
                     };
-                    *entry = Entry { value: value.clone(), revision, lease: None, ..entry.clone() };
+                    *entry = Entry {
+                        value: value.clone(),
+                        revision,
+                        lease: None,
+                        ..entry.clone()
+                    };
                     events.insert(key.clone(), Event::Put(entry.clone()));
                 }
                 Write::Delete { key } => {
@@ -217,7 +288,10 @@ impl Model {
         }
         if !events.is_empty() {
             self.revision = revision.0;
-            self.history.push(Batch { revision, events: events.into_values().collect() });
+            self.history.push(Batch {
+                revision,
+                events: events.into_values().collect(),
+            });
         }
         TxnOutcome::Committed(Revision(self.revision))
     }
@@ -228,11 +302,23 @@ impl Model {
             return None;
         }
         let under = |batch: &Batch| {
-            let events = batch.events.iter().filter(|event| event.key().starts_with(prefix));
-            let batch = Batch { revision: batch.revision, events: events.cloned().collect() };
+            let events = batch
+                .events
+                .iter()
+                .filter(|event| event.key().starts_with(prefix));
+            let batch = Batch {
+                revision: batch.revision,
+                events: events.cloned().collect(),
+            };
             (!batch.events.is_empty()).then_some(batch)
         };
-        Some(self.history.iter().filter(|batch| batch.revision.0 > after).filter_map(under).collect())
+        Some(
+            self.history
+                .iter()
+                .filter(|batch| batch.revision.0 > after)
+                .filter_map(under)
+                .collect(),
+        )
     }
 }
 
@@ -245,7 +331,10 @@ enum Change {
 
 #[derive(Debug, Clone)]
 enum Step {
-    Transact { checks: Vec<(usize, bool)>, writes: BTreeMap<usize, Change> },
+    Transact {
+        checks: Vec<(usize, bool)>,
+        writes: BTreeMap<usize, Change>,
+    },
     List(&'static str),
     Watch(&'static str, u64),
     Compact(u64),
@@ -279,10 +368,19 @@ fn step() -> impl Strategy<Value = Step> {
 
 fn txn(model: &Model, checks: &[(usize, bool)], writes: &BTreeMap<usize, Change>) -> Txn {
     let checks = checks.iter().map(|&(key, correct)| {
-        let revision = model.entries.get(KEYS[key]).map_or(0, |entry| entry.revision.0);
-        Check { key: KEYS[key].to_owned(), revision: Revision(if correct { revision } else { revision + 1 }) }
+        let revision = model
+            .entries
+            .get(KEYS[key])
+            .map_or(0, |entry| entry.revision.0);
+        Check {
+            key: KEYS[key].to_owned(),
+            revision: Revision(if correct { revision } else { revision + 1 }),
+        }
     });
-    let mut txn = Txn { checks: checks.collect(), writes: Vec::new() };
+    let mut txn = Txn {
+        checks: checks.collect(),
+        writes: Vec::new(),
+    };
     for (&key, value) in writes.iter().rev() {
         txn = match value {
             Change::Put(value) => txn.put(KEYS[key], vec![*value]),
@@ -296,27 +394,41 @@ fn txn(model: &Model, checks: &[(usize, bool)], writes: &BTreeMap<usize, Change>
 async fn walk(steps: Vec<Step>) {
     let dir = tempfile::tempdir().unwrap();
     let mut store: Arc<dyn Store> = Arc::new(open(dir.path()).await);
-    let mut model = Model { revision: 1, ..Model::default() };
+    let mut model = Model {
+        revision: 1,
+        ..Model::default()
+    };
     for step in steps {
         match step {
             Step::Transact { checks, writes } => {
                 let txn = txn(&model, &checks, &writes);
-                assert_eq!(store.transact(txn.clone()).await.unwrap(), model.transact(&txn));
+                assert_eq!(
+                    store.transact(txn.clone()).await.unwrap(),
+                    model.transact(&txn)
+                );
             }
             Step::List(prefix) => {
                 let listing = store.list(prefix).await.unwrap();
-                let expected = model.entries.values().filter(|entry| entry.key.starts_with(prefix));
+                let expected = model
+                    .entries
+                    .values()
+                    .filter(|entry| entry.key.starts_with(prefix));
                 assert!(listing.entries.iter().eq(expected));
                 assert_eq!(listing.revision.0, model.revision);
             }
             Step::Watch(prefix, after) => {
-                match (store.watch(prefix, Revision(after)).await, model.watch(prefix, after)) {
+                match (
+                    store.watch(prefix, Revision(after)).await,
+                    model.watch(prefix, after),
+                ) {
                     (Ok(mut watch), Some(expected)) => {
                         for batch in expected {
                             assert_eq!(next(&mut watch).await, batch);
                         }
                     }
-                    (Err(Error::Compacted { oldest }), None) => assert_eq!(oldest.0, model.compacted),
+                    (Err(Error::Compacted { oldest }), None) => {
+                        assert_eq!(oldest.0, model.compacted)
+                    }
                     (outcome, expected) => panic!("{outcome:?} instead of {expected:?}"),
                 }
             }
@@ -325,7 +437,9 @@ async fn walk(steps: Vec<Step>) {
                 assert_eq!(outcome.is_ok(), revision <= model.revision);
                 if outcome.is_ok() {
                     model.compacted = model.compacted.max(revision);
-                    model.history.retain(|batch| batch.revision.0 > model.compacted);
+                    model
+                        .history
+                        .retain(|batch| batch.revision.0 > model.compacted);
                 }
             }
             Step::Reopen => {
@@ -335,7 +449,10 @@ async fn walk(steps: Vec<Step>) {
         }
         assert_eq!(store.revision().await.unwrap().0, model.revision);
         for key in KEYS {
-            assert_eq!(store.get(key).await.unwrap().as_ref(), model.entries.get(key));
+            assert_eq!(
+                store.get(key).await.unwrap().as_ref(),
+                model.entries.get(key)
+            );
         }
     }
 }

@@ -28,8 +28,16 @@ fn signed_message(name: &str, user: &User) -> String {
 
 /// The `Set-Cookie` value after a successful login.
 pub(crate) fn cookie(secret: &Secret, name: &str, user: &User) -> String {
-    let signature = URL_SAFE_NO_PAD.encode(hmac::sign(&key(secret), signed_message(name, user).as_bytes()));
-    set_cookie(COOKIE, &format!("{name}.{signature}"), "/v1/session", LIFETIME_S.into())
+    let signature = URL_SAFE_NO_PAD.encode(hmac::sign(
+        &key(secret),
+        signed_message(name, user).as_bytes(),
+    ));
+    set_cookie(
+        COOKIE,
+        &format!("{name}.{signature}"),
+        "/v1/session",
+        LIFETIME_S.into(),
+    )
 }
 
 /// The user named by a valid device cookie in the request.
@@ -38,15 +46,23 @@ pub(crate) async fn user_of(
     secret: &Secret,
     headers: &HeaderMap,
 ) -> Result<Option<String>> {
-    let Some((name, signature)) = cookie_of(headers, COOKIE).and_then(|cookie| cookie.split_once('.')) else {
+    let Some((name, signature)) =
+        cookie_of(headers, COOKIE).and_then(|cookie| cookie.split_once('.'))
+    else {
         return Ok(None);
     };
     let (Ok(()), Ok(signature)) = (check_name(name), URL_SAFE_NO_PAD.decode(signature)) else {
         return Ok(None);
     };
-    let Some(user) = users::get(store, name).await? else { return Ok(None) };
-    let is_valid =
-        hmac::verify(&key(secret), signed_message(name, &user.value).as_bytes(), &signature).is_ok();
+    let Some(user) = users::get(store, name).await? else {
+        return Ok(None);
+    };
+    let is_valid = hmac::verify(
+        &key(secret),
+        signed_message(name, &user.value).as_bytes(),
+        &signature,
+    )
+    .is_ok();
     Ok(is_valid.then(|| name.to_owned()))
 }
 
@@ -62,7 +78,9 @@ mod tests {
     #[tokio::test]
     async fn device_cookie_is_bound_to_user() {
         let dir = tempfile::tempdir().unwrap();
-        let store = RedbStore::open(&dir.path().join("store.redb")).await.unwrap();
+        let store = RedbStore::open(&dir.path().join("store.redb"))
+            .await
+            .unwrap();
         let secret = Secret("a secret".to_owned());
         let user = |generation: u128| -> User {
             let record = json!({"display": "", "roles": [], "disabled": false, "password": "", "must_change": false,
@@ -70,7 +88,9 @@ mod tests {
             serde_json::from_value(record).unwrap()
         };
         let stored = serde_json::to_vec(&user(1)).unwrap();
-        let txn = Txn::new().put(users::key("li"), stored.clone()).put(users::key("wang"), stored);
+        let txn = Txn::new()
+            .put(users::key("li"), stored.clone())
+            .put(users::key("wang"), stored);
         assert!(store.transact(txn).await.unwrap().committed().is_some());
         let other = Secret("another".to_owned());
         let valid = cookie(&secret, "li", &user(1));

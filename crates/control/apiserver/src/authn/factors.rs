@@ -52,9 +52,18 @@ pub(crate) async fn exists(store: &dyn Store, user: &str) -> Result<bool> {
 }
 
 /// Verifies a TOTP or recovery code.
-pub(crate) async fn verify(store: &dyn Store, user: &str, code: &str, now: Timestamp) -> Result<CodeCheck> {
+pub(crate) async fn verify(
+    store: &dyn Store,
+    user: &str,
+    code: &str,
+    now: Timestamp,
+) -> Result<CodeCheck> {
     let key = key(user);
-    let Some(Stored { value: mut factor, revision }) = codec::read::<Factor>(store, &key).await? else {
+    let Some(Stored {
+        value: mut factor,
+        revision,
+    }) = codec::read::<Factor>(store, &key).await?
+    else {
         // The check keeps a login from bypassing a concurrent enrollment.
         return Ok(CodeCheck::Valid(Txn::new().check(key, Revision(0))));
     };
@@ -71,7 +80,11 @@ pub(crate) async fn verify(store: &dyn Store, user: &str, code: &str, now: Times
         };
         factor.recovery.remove(at);
     }
-    Ok(CodeCheck::Valid(Txn::new().check(&*key, revision).put(key, codec::encode(&factor)?)))
+    Ok(CodeCheck::Valid(
+        Txn::new()
+            .check(&*key, revision)
+            .put(key, codec::encode(&factor)?),
+    ))
 }
 
 /// Replaces a user's factor if `code` matches the new secret, and returns new recovery codes. `consumed`
@@ -83,11 +96,23 @@ pub(crate) fn replace(
     code: &str,
     now: Timestamp,
 ) -> Result<Option<(Txn, Vec<String>)>> {
-    let Some(last) = secret.verify(code, now, 0) else { return Ok(None) };
+    let Some(last) = secret.verify(code, now, 0) else {
+        return Ok(None);
+    };
     let codes: Vec<String> = (0..RECOVERY_CODES).map(|_| passwords::random()).collect();
     let recovery = codes.iter().map(|code| digest(code)).collect();
     // Keep only the revision check, because a transaction may write a key once.
-    let txn = Txn { checks: consumed.checks, writes: Vec::new() };
-    let txn = txn.put(key(user), codec::encode(&Factor { secret, last, recovery })?);
+    let txn = Txn {
+        checks: consumed.checks,
+        writes: Vec::new(),
+    };
+    let txn = txn.put(
+        key(user),
+        codec::encode(&Factor {
+            secret,
+            last,
+            recovery,
+        })?,
+    );
     Ok(Some((txn, codes)))
 }

@@ -21,9 +21,18 @@ pub(super) struct Claims {
 }
 
 /// Verifies a token issued for `client` (OpenID Connect Core, section 3.1.3.7).
-pub(super) fn verify(token: &str, keys: &JwkSet, issuer: &str, client: &str) -> Result<Claims, Error> {
+pub(super) fn verify(
+    token: &str,
+    keys: &JwkSet,
+    issuer: &str,
+    client: &str,
+) -> Result<Claims, Error> {
     let claims: Claims = dujiang_pki::jwt::verify(token, keys, issuer, client)?;
-    if claims.azp.as_deref().is_some_and(|issued_for| issued_for != client) {
+    if claims
+        .azp
+        .as_deref()
+        .is_some_and(|issued_for| issued_for != client)
+    {
         return Err(ErrorKind::InvalidAudience.into());
     }
     Ok(claims)
@@ -50,28 +59,39 @@ mod tests {
     impl Issuer {
         fn new() -> Self {
             let random = ring::rand::SystemRandom::new();
-            let key = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random).unwrap();
-            Self(EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, key.as_ref(), &random).unwrap())
+            let key =
+                EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random).unwrap();
+            Self(
+                EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, key.as_ref(), &random)
+                    .unwrap(),
+            )
         }
 
         fn keys(&self) -> JwkSet {
             let point = self.0.public_key().as_ref();
             let (x, y) = (encoded(&point[1..33]), encoded(&point[33..]));
-            let key = json!({"kty": "EC", "crv": "P-256", "kid": "one", "use": "sig", "x": x, "y": y});
+            let key =
+                json!({"kty": "EC", "crv": "P-256", "kid": "one", "use": "sig", "x": x, "y": y});
             serde_json::from_value(json!({"keys": [key]})).unwrap()
         }
 
         fn issue(&self, header: &Value, claims: &Value) -> String {
-            let text = format!("{}.{}", encoded(header.to_string()), encoded(claims.to_string()));
-            let signed = self.0.sign(&ring::rand::SystemRandom::new(), text.as_bytes()).unwrap();
+            let text = format!(
+                "{}.{}",
+                encoded(header.to_string()),
+                encoded(claims.to_string())
+            );
+            let signed = self
+                .0
+                .sign(&ring::rand::SystemRandom::new(), text.as_bytes())
+                .unwrap();
             format!("{text}.{}", encoded(signed))
         }
     }
 
     fn claims(changes: &Value) -> Value {
         let until = Timestamp::now().as_second() + 60;
-        let mut claims =
-            json!({"iss": ISSUER, "aud": "dujiang", "sub": "4711", "exp": until, "nonce": "n", "name": "li"});
+        let mut claims = json!({"iss": ISSUER, "aud": "dujiang", "sub": "4711", "exp": until, "nonce": "n", "name": "li"});
         for (name, value) in changes.as_object().unwrap() {
             claims[name] = value.clone();
         }
@@ -85,7 +105,11 @@ mod tests {
         let valid = issuer.issue(&header, &claims(&json!({})));
         let verified = read(&valid, &issuer.keys()).unwrap();
         assert_eq!(
-            (verified.sub.as_str(), verified.nonce.as_deref(), &verified.others["name"]),
+            (
+                verified.sub.as_str(),
+                verified.nonce.as_deref(),
+                &verified.others["name"]
+            ),
             ("4711", Some("n"), &json!("li"))
         );
 
@@ -97,14 +121,23 @@ mod tests {
             json!({"exp": null}),
             json!({"sub": null}),
         ] {
-            assert!(read(&issuer.issue(&header, &claims(&invalid)), &issuer.keys()).is_err(), "{invalid}");
+            assert!(
+                read(&issuer.issue(&header, &claims(&invalid)), &issuer.keys()).is_err(),
+                "{invalid}"
+            );
         }
-        assert!(read(&valid, &Issuer::new().keys()).is_err(), "signed with another key");
+        assert!(
+            read(&valid, &Issuer::new().keys()).is_err(),
+            "signed with another key"
+        );
         let altered = valid.replacen('.', &format!(".{}", encoded("{")), 1);
         assert!(read(&altered, &issuer.keys()).is_err());
         for alg in ["none", "HS256", "RS256"] {
             let header = json!({"alg": alg, "kid": "one"});
-            assert!(read(&issuer.issue(&header, &claims(&json!({}))), &issuer.keys()).is_err(), "{alg}");
+            assert!(
+                read(&issuer.issue(&header, &claims(&json!({}))), &issuer.keys()).is_err(),
+                "{alg}"
+            );
         }
     }
 }

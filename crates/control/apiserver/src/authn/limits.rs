@@ -24,7 +24,11 @@ pub(crate) struct Limits {
 
 /// A local process can choose any loopback address, so they share one limit.
 fn normalize(from: IpAddr) -> IpAddr {
-    if from.is_loopback() { Ipv4Addr::LOCALHOST.into() } else { from }
+    if from.is_loopback() {
+        Ipv4Addr::LOCALHOST.into()
+    } else {
+        from
+    }
 }
 
 impl Limits {
@@ -45,7 +49,10 @@ impl Limits {
         {
             failures.remove(&least);
         }
-        failures.entry(from).or_default().try_acquire(LOGIN_FAILURES, since_epoch(now));
+        failures
+            .entry(from)
+            .or_default()
+            .try_acquire(LOGIN_FAILURES, since_epoch(now));
     }
 
     pub(crate) fn allow_request(&self, user: &str, now: Timestamp) -> bool {
@@ -53,6 +60,9 @@ impl Limits {
         if requests.len() >= USERS_MAX {
             requests.retain(|_, limiter| !limiter.is_idle(now));
         }
-        requests.entry(user.to_owned()).or_default().try_acquire(REQUESTS, now)
+        requests
+            .entry(user.to_owned())
+            .or_default()
+            .try_acquire(REQUESTS, now)
     }
 }

@@ -132,7 +132,11 @@ pub(crate) struct OidcClient {
 
 impl OidcClient {
     pub(crate) fn new(file: PathBuf, identity: Identity) -> Self {
-        Self { file, identity, discovery: Mutex::default() }
+        Self {
+            file,
+            identity,
+            discovery: Mutex::default(),
+        }
     }
 
     /// The configuration; `None` if OIDC is disabled.
@@ -140,7 +144,10 @@ impl OidcClient {
         match fs::read(&self.file) {
             Ok(text) => Ok(Some(serde_json::from_slice(&text)?)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(source) => Err(Error::File { path: self.file.clone(), source }),
+            Err(source) => Err(Error::File {
+                path: self.file.clone(),
+                source,
+            }),
         }
     }
 
@@ -153,7 +160,13 @@ impl OidcClient {
         url.query_pairs_mut().extend_pairs([
             ("response_type", "code"),
             ("client_id", &config.client_id),
-            ("redirect_uri", &format!("{}{REDIRECT_PATH}", config.console_url.trim_end_matches('/'))),
+            (
+                "redirect_uri",
+                &format!(
+                    "{}{REDIRECT_PATH}",
+                    config.console_url.trim_end_matches('/')
+                ),
+            ),
             ("scope", "openid profile email"),
             ("state", &state),
             ("nonce", &nonce),
@@ -161,7 +174,13 @@ impl OidcClient {
             ("code_challenge_method", "S256"),
         ]);
         let provider = url.host_str().unwrap_or_default().to_owned();
-        Ok(OidcRedirect { provider, url: url.into(), state, verifier, nonce })
+        Ok(OidcRedirect {
+            provider,
+            url: url.into(),
+            state,
+            verifier,
+            nonce,
+        })
     }
 
     /// Exchanges the authorization code and verifies the ID token.
@@ -175,14 +194,25 @@ impl OidcClient {
         let form = [
             ("grant_type", "authorization_code"),
             ("code", &callback.code),
-            ("redirect_uri", &format!("{}{REDIRECT_PATH}", config.console_url.trim_end_matches('/'))),
+            (
+                "redirect_uri",
+                &format!(
+                    "{}{REDIRECT_PATH}",
+                    config.console_url.trim_end_matches('/')
+                ),
+            ),
             ("client_id", &config.client_id),
             ("code_verifier", &callback.verifier),
         ];
-        let mut request = client.post(parse_url(&endpoints.token_endpoint)?).form(&form);
+        let mut request = client
+            .post(parse_url(&endpoints.token_endpoint)?)
+            .form(&form);
         if let Some(file) = &config.client_secret_file {
             let secret = read(file)?;
-            request = request.basic_auth(form_encode(&config.client_id), Some(form_encode(secret.trim())));
+            request = request.basic_auth(
+                form_encode(&config.client_id),
+                Some(form_encode(secret.trim())),
+            );
         }
         let tokens: Tokens = request.send().await?.error_for_status()?.json().await?;
         let keys: JwkSet = get(&client, &endpoints.jwks_uri).await?;
@@ -194,19 +224,32 @@ impl OidcClient {
             "sub" => Some(&*claims.sub),
             claim => claims.others.get(claim).and_then(serde_json::Value::as_str),
         };
-        let name = name.ok_or_else(|| Error::Claim(config.username_claim.clone()))?.to_owned();
-        Ok(OidcIdentity { name, subject: format!("{} {}", config.issuer, claims.sub) })
+        let name = name
+            .ok_or_else(|| Error::Claim(config.username_claim.clone()))?
+            .to_owned();
+        Ok(OidcIdentity {
+            name,
+            subject: format!("{} {}", config.issuer, claims.sub),
+        })
     }
 
     /// Fetches the provider's endpoints (OpenID Connect Discovery, section 4).
     async fn endpoints(&self, client: &Client, config: &OidcConfig) -> Result<Endpoints, Error> {
         let cached = || lock(&self.discovery);
-        let is_valid =
-            |cached: &&CachedDiscovery| cached.config == *config && cached.at.elapsed() < DISCOVERY_TTL;
-        if let Some(endpoints) = cached().as_ref().filter(is_valid).map(|cached| cached.endpoints.clone()) {
+        let is_valid = |cached: &&CachedDiscovery| {
+            cached.config == *config && cached.at.elapsed() < DISCOVERY_TTL
+        };
+        if let Some(endpoints) = cached()
+            .as_ref()
+            .filter(is_valid)
+            .map(|cached| cached.endpoints.clone())
+        {
             return Ok(endpoints);
         }
-        let url = format!("{}/.well-known/openid-configuration", config.issuer.trim_end_matches('/'));
+        let url = format!(
+            "{}/.well-known/openid-configuration",
+            config.issuer.trim_end_matches('/')
+        );
         let endpoints: Endpoints = get(client, &url).await?;
         if endpoints.issuer != config.issuer {
             return Err(Error::Issuer(endpoints.issuer));
@@ -228,7 +271,10 @@ impl OidcClient {
 }
 
 fn read(path: &Path) -> Result<String, Error> {
-    fs::read_to_string(path).map_err(|source| Error::File { path: path.to_owned(), source })
+    fs::read_to_string(path).map_err(|source| Error::File {
+        path: path.to_owned(),
+        source,
+    })
 }
 
 fn parse_url(url: &str) -> Result<Url, Error> {
@@ -238,12 +284,21 @@ fn parse_url(url: &str) -> Result<Url, Error> {
 /// Encodes client credentials for HTTP Basic authentication (RFC 6749, section 2.3.1).
 fn form_encode(text: &str) -> String {
     let url = Url::parse_with_params("form:", [(text, "")]);
-    let query = url.ok().and_then(|url| url.query().map(|query| query.trim_end_matches('=').to_owned()));
+    let query = url.ok().and_then(|url| {
+        url.query()
+            .map(|query| query.trim_end_matches('=').to_owned())
+    });
     query.unwrap_or_default()
 }
 
 async fn get<T: DeserializeOwned>(client: &Client, url: &str) -> Result<T, Error> {
-    Ok(client.get(parse_url(url)?).send().await?.error_for_status()?.json().await?)
+    Ok(client
+        .get(parse_url(url)?)
+        .send()
+        .await?
+        .error_for_status()?
+        .json()
+        .await?)
 }
 
 #[cfg(test)]

@@ -39,7 +39,10 @@ impl Hasher {
         let acquired = tokio::time::timeout(WAIT_MAX, Arc::clone(&self.0).acquire_owned()).await;
         match acquired {
             Ok(Ok(permit)) => Ok(HashPermit { _permit: permit }),
-            _ => Err(ApiError::new(Code::Overloaded, "too many concurrent logins; try again")),
+            _ => Err(ApiError::new(
+                Code::Overloaded,
+                "too many concurrent logins; try again",
+            )),
         }
     }
 }
@@ -48,11 +51,18 @@ impl HashPermit {
     /// Hashes a password into a PHC string.
     pub(crate) async fn hash(&self, password: String) -> ApiResult<String> {
         let hash = tokio::task::spawn_blocking(move || {
-            let hash: Result<PasswordHash, _> = Argon2::default().hash_password(password.as_bytes());
-            hash.map(|hash| hash.to_string()).map_err(|error| error.to_string())
+            let hash: Result<PasswordHash, _> =
+                Argon2::default().hash_password(password.as_bytes());
+            hash.map(|hash| hash.to_string())
+                .map_err(|error| error.to_string())
         });
         let hash = hash.await.map_err(|error| error.to_string()).flatten();
-        hash.map_err(|reason| ApiError::new(Code::Internal, format!("cannot hash the password: {reason}")))
+        hash.map_err(|reason| {
+            ApiError::new(
+                Code::Internal,
+                format!("cannot hash the password: {reason}"),
+            )
+        })
     }
 
     /// Verifies a password. It takes equally long without a hash, which prevents user enumeration.
@@ -62,7 +72,11 @@ impl HashPermit {
         };
         let matches = tokio::task::spawn_blocking(move || {
             let hash = PasswordHash::new(&hash);
-            hash.is_ok_and(|hash| Argon2::default().verify_password(password.as_bytes(), &hash).is_ok())
+            hash.is_ok_and(|hash| {
+                Argon2::default()
+                    .verify_password(password.as_bytes(), &hash)
+                    .is_ok()
+            })
         });
         matches.await.map_err(ApiError::internal)
     }
@@ -72,7 +86,11 @@ impl HashPermit {
 pub(crate) fn random() -> String {
     let letters = rand::random::<[u8; GROUPS * 5]>()
         .map(|byte| char::from(READABLE[usize::from(byte) % READABLE.len()]));
-    letters.chunks(5).map(|group| group.iter().collect::<String>()).collect::<Vec<_>>().join("-")
+    letters
+        .chunks(5)
+        .map(|group| group.iter().collect::<String>())
+        .collect::<Vec<_>>()
+        .join("-")
 }
 
 #[cfg(test)]
@@ -84,12 +102,28 @@ mod tests {
         let permit = Hasher::default().acquire().await.unwrap();
         let password = format!("{}-{}", random(), random());
         assert_eq!(password.len(), 23);
-        assert_eq!(dujiang_access::password::validate("admin", &password), Ok(()));
+        assert_eq!(
+            dujiang_access::password::validate("admin", &password),
+            Ok(())
+        );
         let hash = permit.hash(password.clone()).await.unwrap();
-        assert!(hash.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"), "{hash}");
-        assert!(permit.verify(password.clone(), Some(hash.clone())).await.unwrap());
+        assert!(
+            hash.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"),
+            "{hash}"
+        );
+        assert!(
+            permit
+                .verify(password.clone(), Some(hash.clone()))
+                .await
+                .unwrap()
+        );
         assert!(!permit.verify(random(), Some(hash)).await.unwrap());
         assert!(!permit.verify(password.clone(), None).await.unwrap());
-        assert!(!permit.verify(password, Some("nonsense".to_owned())).await.unwrap());
+        assert!(
+            !permit
+                .verify(password, Some("nonsense".to_owned()))
+                .await
+                .unwrap()
+        );
     }
 }

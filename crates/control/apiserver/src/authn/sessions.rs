@@ -86,7 +86,10 @@ impl ActiveSession {
 /// The grants that both sets cover.
 fn intersect(ours: &BTreeSet<Grant>, theirs: &BTreeSet<Grant>) -> BTreeSet<Grant> {
     let within = |some: &BTreeSet<Grant>, others: &BTreeSet<Grant>| {
-        some.iter().filter(|grant| grant.is_implied_by(others)).cloned().collect::<BTreeSet<_>>()
+        some.iter()
+            .filter(|grant| grant.is_implied_by(others))
+            .cloned()
+            .collect::<BTreeSet<_>>()
     };
     &within(ours, theirs) | &within(theirs, ours)
 }
@@ -112,7 +115,11 @@ pub(crate) fn digest(secret: &str) -> String {
 
 /// The `Set-Cookie` value for a session. An empty token deletes the cookie.
 pub(crate) fn cookie(token: &str) -> String {
-    let seconds = if token.is_empty() { 0 } else { LIFETIME.as_secs() };
+    let seconds = if token.is_empty() {
+        0
+    } else {
+        LIFETIME.as_secs()
+    };
     set_cookie(COOKIE, token, "/", seconds)
 }
 
@@ -131,20 +138,26 @@ pub(super) fn set_cookie(name: &str, value: &str, path: &str, max_age_s: u64) ->
 pub(crate) fn token_of(headers: &HeaderMap) -> Option<&str> {
     if let Some(value) = headers.get(header::AUTHORIZATION) {
         let (scheme, token) = value.to_str().ok()?.split_once(' ')?;
-        return Some(token.trim())
-            .filter(|token| scheme.eq_ignore_ascii_case("bearer") && token.starts_with(API_TOKEN_PREFIX));
+        return Some(token.trim()).filter(|token| {
+            scheme.eq_ignore_ascii_case("bearer") && token.starts_with(API_TOKEN_PREFIX)
+        });
     }
     cookie_of(headers, COOKIE).filter(|token| !token.starts_with(API_TOKEN_PREFIX))
 }
 
 /// The value of a cookie.
 pub(super) fn cookie_of<'a>(headers: &'a HeaderMap, wanted: &str) -> Option<&'a str> {
-    cookies(headers).find(|(name, _)| *name == wanted).map(|(_, value)| value)
+    cookies(headers)
+        .find(|(name, _)| *name == wanted)
+        .map(|(_, value)| value)
 }
 
 /// The names and values of a request's cookies.
 pub(crate) fn cookies(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
-    let sent = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
+    let sent = headers
+        .get_all(header::COOKIE)
+        .iter()
+        .filter_map(|value| value.to_str().ok());
     sent.flat_map(Cookie::split_parse)
         .flatten()
         .filter_map(|cookie| cookie.name_raw().zip(cookie.value_raw()))
@@ -168,7 +181,15 @@ pub(crate) async fn create(
     let token = new_token();
     let lease = store.grant(LIFETIME).await?;
     let txn = txn.put_leased(key(&token), codec::encode(&session)?, lease);
-    Ok((txn, ActiveSession { token, name: name.to_owned(), user, session }))
+    Ok((
+        txn,
+        ActiveSession {
+            token,
+            name: name.to_owned(),
+            user,
+            session,
+        },
+    ))
 }
 
 /// Creates an API token. Returns the transaction, the secret and the stored token.
@@ -189,12 +210,19 @@ pub(crate) async fn issue(
     };
     let secret = format!("{API_TOKEN_PREFIX}{}", new_token());
     let key = key(&secret);
-    let token = Token { id: id_of(&key), key: key.clone(), session: session.clone() };
-    let mut txn = Txn::new().check(&*key, Revision(0)).put(key, codec::encode(&session)?);
+    let token = Token {
+        id: id_of(&key),
+        key: key.clone(),
+        session: session.clone(),
+    };
+    let mut txn = Txn::new()
+        .check(&*key, Revision(0))
+        .put(key, codec::encode(&session)?);
     let listing = store.list(PREFIX).await?;
     let is_expired = |entry: &&Entry| {
         let session = codec::decode::<Session>(entry);
-        session.is_ok_and(|session| session.value.scope.is_some() && session.value.expires_at <= now)
+        session
+            .is_ok_and(|session| session.value.scope.is_some() && session.value.expires_at <= now)
     };
     for entry in listing.entries.iter().filter(is_expired).take(PRUNE_MAX) {
         txn = txn.delete(&*entry.key);
@@ -210,13 +238,22 @@ pub(crate) struct Token {
 }
 
 /// A user's valid API tokens, ordered by expiry.
-pub(crate) async fn tokens(store: &dyn Store, name: &str, user: &User, now: Timestamp) -> Result<Vec<Token>> {
+pub(crate) async fn tokens(
+    store: &dyn Store,
+    name: &str,
+    user: &User,
+    now: Timestamp,
+) -> Result<Vec<Token>> {
     let mut tokens = Vec::new();
     for entry in &store.list(PREFIX).await?.entries {
         let session = codec::decode::<Session>(entry)?.value;
         let is_valid = session.generation == user.generation && now < session.expires_at;
         if session.user == name && session.scope.is_some() && is_valid {
-            tokens.push(Token { id: id_of(&entry.key), key: entry.key.clone(), session });
+            tokens.push(Token {
+                id: id_of(&entry.key),
+                key: entry.key.clone(),
+                session,
+            });
         }
     }
     tokens.sort_by_key(|token| token.session.expires_at);
@@ -229,7 +266,9 @@ fn id_of(key: &str) -> String {
 
 /// Whether a request is user activity, as opposed to polling or an event stream.
 pub(crate) fn is_interactive(headers: &HeaderMap) -> bool {
-    let watches = headers.get(header::ACCEPT).is_some_and(|kind| kind == "text/event-stream");
+    let watches = headers
+        .get(header::ACCEPT)
+        .is_some_and(|kind| kind == "text/event-stream");
     !watches && !headers.contains_key(UNATTENDED)
 }
 
@@ -240,36 +279,58 @@ pub(crate) async fn find(
     is_interactive: bool,
     now: Timestamp,
 ) -> Result<Option<ActiveSession>> {
-    let Some(active) = lookup(store, token, now).await? else { return Ok(None) };
+    let Some(active) = lookup(store, token, now).await? else {
+        return Ok(None);
+    };
     // Every use of an API token counts.
     let is_used = is_interactive || active.session.scope.is_some();
     if is_used && active.session.seen_at + TOUCH_INTERVAL < now {
         let key = key(token);
-        let Some(entry) = store.get(&key).await? else { return Ok(None) };
-        let seen = codec::encode(&Session { seen_at: now, ..active.session.clone() })?;
+        let Some(entry) = store.get(&key).await? else {
+            return Ok(None);
+        };
+        let seen = codec::encode(&Session {
+            seen_at: now,
+            ..active.session.clone()
+        })?;
         let txn = Txn::new().check(&*key, entry.revision);
         let txn = match entry.lease {
             Some(lease) => txn.put_leased(key, seen, lease),
             None => txn.put(key, seen),
         };
         if let Err(error) = store.transact(txn).await {
-            tracing::warn!(error = crate::error::chain(&error), "cannot record session activity");
+            tracing::warn!(
+                error = crate::error::chain(&error),
+                "cannot record session activity"
+            );
         }
     }
     Ok(Some(active))
 }
 
 /// Returns the token's session if it is valid, without recording a use.
-pub(crate) async fn lookup(store: &dyn Store, token: &str, now: Timestamp) -> Result<Option<ActiveSession>> {
-    let Some(Stored { value: session, .. }) = codec::read::<Session>(store, &key(token)).await? else {
+pub(crate) async fn lookup(
+    store: &dyn Store,
+    token: &str,
+    now: Timestamp,
+) -> Result<Option<ActiveSession>> {
+    let Some(Stored { value: session, .. }) = codec::read::<Session>(store, &key(token)).await?
+    else {
         return Ok(None);
     };
-    let Some(user) = users::get(store, &session.user).await? else { return Ok(None) };
+    let Some(user) = users::get(store, &session.user).await? else {
+        return Ok(None);
+    };
     let is_valid = session.generation == user.value.generation
         && !user.value.disabled
         && now < session.expires_at
         && (session.scope.is_some() || now < session.seen_at + IDLE_MAX);
-    Ok(is_valid.then(|| ActiveSession { token: token.to_owned(), name: session.user.clone(), user, session }))
+    Ok(is_valid.then(|| ActiveSession {
+        token: token.to_owned(),
+        name: session.user.clone(),
+        user,
+        session,
+    }))
 }
 
 #[cfg(test)]
@@ -279,12 +340,21 @@ mod tests {
 
     #[test]
     fn token_roles_are_limited_by_user_roles() {
-        let grants =
-            |texts: &[&str]| -> BTreeSet<Grant> { texts.iter().map(|text| text.parse().unwrap()).collect() };
+        let grants = |texts: &[&str]| -> BTreeSet<Grant> {
+            texts.iter().map(|text| text.parse().unwrap()).collect()
+        };
         for (of_user, of_token, both) in [
-            (&["operator", "member"][..], &["operator"][..], &["operator"][..]),
+            (
+                &["operator", "member"][..],
+                &["operator"][..],
+                &["operator"][..],
+            ),
             (&["operator"], &["operator@a", "auditor"], &["operator@a"]),
-            (&["operator@a", "operator@b"], &["operator"], &["operator@a", "operator@b"]),
+            (
+                &["operator@a", "operator@b"],
+                &["operator"],
+                &["operator@a", "operator@b"],
+            ),
             (&["operator@a"], &["operator@b"], &[]),
         ] {
             assert_eq!(
@@ -302,7 +372,11 @@ mod tests {
         assert_eq!(token_of(&headers), None);
         let api_token = format!("{COOKIE}={API_TOKEN_PREFIX}{token}");
         headers.append(header::COOKIE, HeaderValue::from_str(&api_token).unwrap());
-        assert_eq!(token_of(&headers), None, "an API token is not valid as a cookie");
+        assert_eq!(
+            token_of(&headers),
+            None,
+            "an API token is not valid as a cookie"
+        );
         headers.clear();
         headers.append(header::COOKIE, HeaderValue::from_static("theme=dark; x"));
         let value = format!("a=b; {COOKIE}={token}");
@@ -312,12 +386,18 @@ mod tests {
         assert!(!key(&token).contains(&token) && csrf(&token) != key(&token)[PREFIX.len()..]);
 
         for (value, expected) in [
-            (format!("Bearer {API_TOKEN_PREFIX}{token}"), Some(format!("{API_TOKEN_PREFIX}{token}"))),
+            (
+                format!("Bearer {API_TOKEN_PREFIX}{token}"),
+                Some(format!("{API_TOKEN_PREFIX}{token}")),
+            ),
             (format!("Bearer {token}"), None),
             (format!("Basic {API_TOKEN_PREFIX}{token}"), None),
             ("Bearer".to_owned(), None),
         ] {
-            headers.insert(header::AUTHORIZATION, HeaderValue::from_str(&value).unwrap());
+            headers.insert(
+                header::AUTHORIZATION,
+                HeaderValue::from_str(&value).unwrap(),
+            );
             assert_eq!(token_of(&headers).map(str::to_owned), expected, "{value}");
         }
     }

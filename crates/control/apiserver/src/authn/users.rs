@@ -58,7 +58,14 @@ pub(crate) fn key(name: &str) -> String {
 
 /// The key of a user name's login failures.
 pub(crate) fn failures_key(name: &str, known_device: bool) -> String {
-    format!("{}{name}", if known_device { KNOWN_DEVICE_FAILURES } else { FAILURES })
+    format!(
+        "{}{name}",
+        if known_device {
+            KNOWN_DEVICE_FAILURES
+        } else {
+            FAILURES
+        }
+    )
 }
 
 pub(crate) async fn get(store: &dyn Store, name: &str) -> Result<Option<Stored<User>>> {
@@ -71,5 +78,7 @@ pub(crate) async fn failures(
     name: &str,
     known_device: bool,
 ) -> Result<Stored<LoginFailures>> {
-    Ok(codec::read(store, &failures_key(name, known_device)).await?.unwrap_or_default())
+    Ok(codec::read(store, &failures_key(name, known_device))
+        .await?
+        .unwrap_or_default())
 }

@@ -34,7 +34,11 @@ pub(super) async fn list(
     State(app): State<App>,
     Path(name): Path<String>,
 ) -> ApiResult<axum::Json<AccessTokenList>> {
-    let items = tokens(&app, &name).await?.into_iter().filter_map(to_response).collect();
+    let items = tokens(&app, &name)
+        .await?
+        .into_iter()
+        .filter_map(to_response)
+        .collect();
     Ok(axum::Json(AccessTokenList { items }))
 }
 
@@ -46,24 +50,40 @@ pub(super) async fn create(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
-    Json(AccessTokenRequest { label, roles, ttl_s }): Json<AccessTokenRequest>,
+    Json(AccessTokenRequest {
+        label,
+        roles,
+        ttl_s,
+    }): Json<AccessTokenRequest>,
 ) -> ApiResult<Response> {
     let user = require_user(&app, &name).await?.value;
-    let is_own =
-        caller.session.as_ref().is_some_and(|active| active.name == name && active.session.scope.is_none());
+    let is_own = caller
+        .session
+        .as_ref()
+        .is_some_and(|active| active.name == name && active.session.scope.is_none());
     if !(is_own || user.service && !caller.is_service_account()) {
         let reason = "a token can only be created by its own user in a login session, or by an administrator for a service account";
         return Err(ApiError::new(Code::Forbidden, reason));
     }
-    let ttl_s_max = if user.service { SERVICE_TTL_S_MAX } else { PERSONAL_TTL_S_MAX };
+    let ttl_s_max = if user.service {
+        SERVICE_TTL_S_MAX
+    } else {
+        PERSONAL_TTL_S_MAX
+    };
     if !(1..=ttl_s_max).contains(&ttl_s) {
-        return Err(ApiError::invalid(format!("ttl_s: must be between 1 and {ttl_s_max}")));
+        return Err(ApiError::invalid(format!(
+            "ttl_s: must be between 1 and {ttl_s_max}"
+        )));
     }
     if label.chars().count() > LABEL_LEN_MAX {
-        return Err(ApiError::invalid(format!("label: at most {LABEL_LEN_MAX} characters")));
+        return Err(ApiError::invalid(format!(
+            "label: at most {LABEL_LEN_MAX} characters"
+        )));
     }
     if let Some(role) = roles.iter().find(|role| !role.is_implied_by(&user.roles)) {
-        return Err(ApiError::invalid(format!("roles: {name} does not have the role {role}")));
+        return Err(ApiError::invalid(format!(
+            "roles: {name} does not have the role {role}"
+        )));
     }
     if tokens(&app, &name).await?.len() >= TOKENS_MAX {
         return Err(ApiError::new(
@@ -71,13 +91,28 @@ pub(super) async fn create(
             format!("{name} already has {TOKENS_MAX} tokens; revoke one first"),
         ));
     }
-    let roles = if roles.is_empty() { user.roles.clone() } else { roles };
-    let scope = Scope { label, roles, created_by: caller.name, created_at: Timestamp::now() };
+    let roles = if roles.is_empty() {
+        user.roles.clone()
+    } else {
+        roles
+    };
+    let scope = Scope {
+        label,
+        roles,
+        created_by: caller.name,
+        created_at: Timestamp::now(),
+    };
     let lifetime = Duration::from_secs(ttl_s.into());
-    let (txn, secret, token) = sessions::issue(&**app.store(), &name, &user, scope, lifetime).await?;
+    let (txn, secret, token) =
+        sessions::issue(&**app.store(), &name, &user, scope, lifetime).await?;
     app.commit(txn).await?;
-    let token = to_response(token).ok_or_else(|| ApiError::new(Code::Internal, "the token has no scope"))?;
-    Ok((StatusCode::CREATED, axum::Json(AccessTokenResponse { token, secret })).into_response())
+    let token = to_response(token)
+        .ok_or_else(|| ApiError::new(Code::Internal, "the token has no scope"))?;
+    Ok((
+        StatusCode::CREATED,
+        axum::Json(AccessTokenResponse { token, secret }),
+    )
+        .into_response())
 }
 
 /// Revokes a token immediately.
@@ -87,8 +122,12 @@ pub(super) async fn delete(
     State(app): State<App>,
     Path((name, id)): Path<(String, String)>,
 ) -> ApiResult<StatusCode> {
-    let token = tokens(&app, &name).await?.into_iter().find(|token| token.id == id);
-    let token = token.ok_or_else(|| ApiError::new(Code::NotFound, format!("{name} has no token {id:?}")))?;
+    let token = tokens(&app, &name)
+        .await?
+        .into_iter()
+        .find(|token| token.id == id);
+    let token = token
+        .ok_or_else(|| ApiError::new(Code::NotFound, format!("{name} has no token {id:?}")))?;
     app.commit(Txn::new().delete(token.key)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -99,7 +138,20 @@ async fn tokens(app: &App, name: &str) -> ApiResult<Vec<Token>> {
 }
 
 fn to_response(Token { id, session, .. }: Token) -> Option<AccessToken> {
-    let Scope { label, roles, created_by, created_at } = session.scope?;
+    let Scope {
+        label,
+        roles,
+        created_by,
+        created_at,
+    } = session.scope?;
     let (expires_at, used_at) = (session.expires_at, session.seen_at);
-    Some(AccessToken { id, label, roles, created_by, created_at, expires_at, used_at })
+    Some(AccessToken {
+        id,
+        label,
+        roles,
+        created_by,
+        created_at,
+        expires_at,
+        used_at,
+    })
 }

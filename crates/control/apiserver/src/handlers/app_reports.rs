@@ -46,7 +46,10 @@ struct CachedReport {
 impl CachedReport {
     /// A failure is only shared with the requests that waited for it.
     fn is_fresh(&self, requested_at: Instant) -> bool {
-        let succeeded = self.result.as_ref().is_ok_and(|(status, ..)| status.is_success());
+        let succeeded = self
+            .result
+            .as_ref()
+            .is_ok_and(|(status, ..)| status.is_success());
         requested_at <= self.at || succeeded && self.at.elapsed() < self.duration * TTL_FACTOR
     }
 }
@@ -57,7 +60,9 @@ impl ReportCache {
         let mut slots = lock(&self.0);
         slots.retain(|_, slot| {
             Arc::strong_count(slot) > 1
-                || slot.try_lock().is_ok_and(|slot| slot.iter().any(|cached| cached.is_fresh(now)))
+                || slot
+                    .try_lock()
+                    .is_ok_and(|slot| slot.iter().any(|cached| cached.is_fresh(now)))
         });
         Arc::clone(slots.entry(key).or_default())
     }
@@ -73,27 +78,47 @@ pub(super) async fn get(
 ) -> ApiResult<Response> {
     let (requested_at, parameters) = (Instant::now(), query.0);
     let application = app.require::<ApplicationSpec>(&name).await?;
-    let undeclared =
-        || ApiError::new(Code::NotFound, format!("spec.reports of {name} declares no {report:?}"));
+    let undeclared = || {
+        ApiError::new(
+            Code::NotFound,
+            format!("spec.reports of {name} declares no {report:?}"),
+        )
+    };
     let reports = application.spec.reports.as_ref().ok_or_else(undeclared)?;
-    let item = reports.items.iter().find(|item| item.name == report).ok_or_else(undeclared)?;
-    if let Some(unknown) = parameters.keys().find(|parameter| !item.parameters.contains(parameter)) {
+    let item = reports
+        .items
+        .iter()
+        .find(|item| item.name == report)
+        .ok_or_else(undeclared)?;
+    if let Some(unknown) = parameters
+        .keys()
+        .find(|parameter| !item.parameters.contains(parameter))
+    {
         return Err(ApiError::invalid(format!(
             "{unknown}: unknown parameter; {report} accepts {:?}",
             item.parameters
         )));
     }
-    let slot =
-        app.extension::<ReportCache>().slot(format!("{name}{} {parameters:?}", item.path), requested_at);
+    let slot = app
+        .extension::<ReportCache>()
+        .slot(format!("{name}{} {parameters:?}", item.path), requested_at);
     let mut slot = slot.lock().await;
     let cached = if let Some(cached) = slot.take().filter(|cached| cached.is_fresh(requested_at)) {
         slot.insert(cached)
     } else {
         let (token, started) = (token(&app, &application, reports).await?, Instant::now());
         let result = fetch(&app, &token, &item.path, &parameters).await;
-        slot.insert(CachedReport { result, at: Instant::now(), duration: started.elapsed() })
+        slot.insert(CachedReport {
+            result,
+            at: Instant::now(),
+            duration: started.elapsed(),
+        })
     };
-    Ok(([(header::AGE, cached.at.elapsed().as_secs())], cached.result.clone()?).into_response())
+    Ok((
+        [(header::AGE, cached.at.elapsed().as_secs())],
+        cached.result.clone()?,
+    )
+        .into_response())
 }
 
 /// The access token for reports. It is never returned to the caller.
@@ -103,45 +128,80 @@ async fn token(app: &App, application: &Application, reports: &ReportsSpec) -> A
     };
     let name = application.name();
     let unavailable = |cause: &str| {
-        ApiError::new(Code::UnitUnavailable, format!("spec.auth.report_token_file of {name}: {cause}"))
+        ApiError::new(
+            Code::UnitUnavailable,
+            format!("spec.auth.report_token_file of {name}: {cause}"),
+        )
     };
-    let file = auth.report_token_file.clone().ok_or_else(|| unavailable("set it to read reports"))?;
+    let file = auth
+        .report_token_file
+        .clone()
+        .ok_or_else(|| unavailable("set it to read reports"))?;
     let token = tokio::task::spawn_blocking(move || read_token_file(file.as_ref())).await;
-    token.map_err(ApiError::internal)?.map_err(|error| unavailable(&chain(&error)))
+    token
+        .map_err(ApiError::internal)?
+        .map_err(|error| unavailable(&chain(&error)))
 }
 
 /// Requests the report from the first gateway that accepts a connection.
 async fn fetch(app: &App, token: &str, path: &str, parameters: &Parameters) -> ApiResult<Report> {
-    let client =
-        anonymous_http_client(app.trust.ca.certificate()).map_err(ApiError::internal)?.https_only(false);
-    let client =
-        client.connect_timeout(CONNECT_TIMEOUT).timeout(TIMEOUT).build().map_err(ApiError::internal)?;
+    let client = anonymous_http_client(app.trust.ca.certificate())
+        .map_err(ApiError::internal)?
+        .https_only(false);
+    let client = client
+        .connect_timeout(CONNECT_TIMEOUT)
+        .timeout(TIMEOUT)
+        .build()
+        .map_err(ApiError::internal)?;
     let unavailable = |error: reqwest::Error| ApiError::new(Code::UnitUnavailable, chain(&error));
     let cache = app.cache();
     for host in app.hosts_nearest_first() {
-        let Some(dc) = cache.datacenters.get(&host.spec.dc) else { continue };
-        let mut url = Url::parse(&host.spec.gateway_url(&dc.spec.gateway)).map_err(ApiError::internal)?;
+        let Some(dc) = cache.datacenters.get(&host.spec.dc) else {
+            continue;
+        };
+        let mut url =
+            Url::parse(&host.spec.gateway_url(&dc.spec.gateway)).map_err(ApiError::internal)?;
         url.set_path(path);
         for (name, value) in parameters {
             url.query_pairs_mut().append_pair(name, value);
         }
         match client.get(url).bearer_auth(token).send().await {
             // Passed through, these statuses would mean that the caller's own session is invalid.
-            Ok(response) if matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
-                let cause =
-                    response.json::<Problem>().await.map(|problem| problem.detail).unwrap_or_default();
-                let detail =
-                    format!("the application rejected the report token ({cause}); check its spec.auth");
+            Ok(response)
+                if matches!(
+                    response.status(),
+                    StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN
+                ) =>
+            {
+                let cause = response
+                    .json::<Problem>()
+                    .await
+                    .map(|problem| problem.detail)
+                    .unwrap_or_default();
+                let detail = format!(
+                    "the application rejected the report token ({cause}); check its spec.auth"
+                );
                 return Err(ApiError::new(Code::UnitUnavailable, detail));
             }
             Ok(response) => {
-                let (status, headers) =
-                    (response.status(), proxy::select(response.headers(), &["content-type"]));
-                return Ok((status, headers, response.bytes().await.map_err(unavailable)?));
+                let (status, headers) = (
+                    response.status(),
+                    proxy::select(response.headers(), &["content-type"]),
+                );
+                return Ok((
+                    status,
+                    headers,
+                    response.bytes().await.map_err(unavailable)?,
+                ));
             }
-            Err(error) if error.is_connect() => tracing::debug!(error = chain(&error), "gateway unreachable"),
+            Err(error) if error.is_connect() => {
+                tracing::debug!(error = chain(&error), "gateway unreachable")
+            }
             Err(error) => return Err(unavailable(error)),
         }
     }
-    Err(ApiError::new(Code::UnitUnavailable, "no gateway is reachable; see `dujiang status`"))
+    Err(ApiError::new(
+        Code::UnitUnavailable,
+        "no gateway is reachable; see `dujiang status`",
+    ))
 }

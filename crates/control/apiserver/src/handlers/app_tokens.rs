@@ -12,7 +12,11 @@ use crate::state::App;
 /// Returns the public keys that verify the platform's access tokens. The set is empty in production.
 #[utoipa::path(get, path = "/v1/jwks", tag = "identities", responses((status = 200, body = Jwks)))]
 pub(super) async fn jwks(State(app): State<App>) -> ApiResult<axum::Json<Jwks>> {
-    let keys = if is_production(&app)? { Jwks::default() } else { app.trust.token_issuer.jwks() };
+    let keys = if is_production(&app)? {
+        Jwks::default()
+    } else {
+        app.trust.token_issuer.jwks()
+    };
     Ok(axum::Json(keys))
 }
 
@@ -27,14 +31,21 @@ pub(super) async fn issue_app_token(
 ) -> ApiResult<axum::Json<AppToken>> {
     request.validate().map_err(ApiError::invalid)?;
     let access_token = issue(&app, &app.require(&name).await?, &request)?;
-    Ok(axum::Json(AppToken { access_token, token_type: "Bearer".to_owned(), expires_in: request.ttl_s }))
+    Ok(axum::Json(AppToken {
+        access_token,
+        token_type: "Bearer".to_owned(),
+        expires_in: request.ttl_s,
+    }))
 }
 
 /// Signs a token if the platform is the application's issuer.
 pub fn issue(app: &App, application: &Application, request: &AppTokenRequest) -> ApiResult<String> {
     let name = application.name();
     if let Some(auth) = &application.spec.auth {
-        let detail = format!("{name} only accepts tokens from {}; request one there", auth.issuer);
+        let detail = format!(
+            "{name} only accepts tokens from {}; request one there",
+            auth.issuer
+        );
         return Err(ApiError::new(Code::Forbidden, detail));
     }
     if is_production(app)? {
@@ -48,6 +59,11 @@ pub fn issue(app: &App, application: &Application, request: &AppTokenRequest) ->
 }
 
 fn is_production(app: &App) -> ApiResult<bool> {
-    let unknown = |cause| ApiError::new(Code::Internal, format!("cannot read the access settings: {cause}"));
+    let unknown = |cause| {
+        ApiError::new(
+            Code::Internal,
+            format!("cannot read the access settings: {cause}"),
+        )
+    };
     app.policies.is_production().map_err(unknown)
 }

@@ -42,16 +42,28 @@ pub(super) async fn list(
 ) -> ApiResult<axum::Json<AuditPage>> {
     let limit = query.limit.unwrap_or(PAGE);
     if !(1..=PAGE_MAX).contains(&limit) {
-        return Err(ApiError::invalid(format!("limit: {limit} is not between 1 and {PAGE_MAX}")));
+        return Err(ApiError::invalid(format!(
+            "limit: {limit} is not between 1 and {PAGE_MAX}"
+        )));
     }
-    let is = |wanted: &Option<String>, value: &str| wanted.as_ref().is_none_or(|wanted| wanted == value);
+    let is =
+        |wanted: &Option<String>, value: &str| wanted.as_ref().is_none_or(|wanted| wanted == value);
     let is_visible = |entry: &Entry| {
-        let changed = entry.after.as_object().into_iter().chain(entry.before.as_object()).flatten();
+        let changed = entry
+            .after
+            .as_object()
+            .into_iter()
+            .chain(entry.before.as_object())
+            .flatten();
         // The path of an approval names only the operation.
-        let changed = changed.map(|(key, _)| key).filter(|_| entry.approval.is_some());
+        let changed = changed
+            .map(|(key, _)| key)
+            .filter(|_| entry.approval.is_some());
         // A denial may name another tenant's user.
         entry.result != Code::Forbidden
-            && changed.chain([&entry.object]).any(|key| visibility.includes_key(&app.kinds, key))
+            && changed
+                .chain([&entry.object])
+                .any(|key| visibility.includes_key(&app.kinds, key))
     };
     let matches = |entry: &Entry| {
         (visibility == Visibility::All || is_visible(entry))

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use axum::extract::{Extension, State};
 use dujiang_api::host::HostSpec;
-use dujiang_api::protocol::{Certificate, CertificatesReply, CertificatesRequest, HostKeys, Secret};
+use dujiang_api::protocol::{
+    Certificate, CertificatesReply, CertificatesRequest, HostKeys, Secret,
+};
 use dujiang_api::{AppId, Code, HostId};
 use dujiang_pki::{Keyring, Peer, Role, SpiffeId, credential_name};
 
@@ -25,22 +27,33 @@ pub(super) async fn issue(
     Json(body): Json<CertificatesRequest>,
 ) -> ApiResult<axum::Json<CertificatesReply>> {
     if body.requests.len() > REQUESTS_MAX {
-        return Err(ApiError::invalid(format!("requests: at most {REQUESTS_MAX}")));
+        return Err(ApiError::invalid(format!(
+            "requests: at most {REQUESTS_MAX}"
+        )));
     }
     let (_, host) = host_of(&app, &peer)?;
     let (mut certificates, removed) = (Vec::new(), removed_hosts(&app).await?);
     for (number, request) in body.requests.iter().enumerate() {
-        let name: SpiffeId = request.name.parse().map_err(|error| ApiError::invalid(format!("{error}")))?;
+        let name: SpiffeId = request
+            .name
+            .parse()
+            .map_err(|error| ApiError::invalid(format!("{error}")))?;
         authorize(&app, &peer, &host, &name)?;
         let trust = &app.trust;
         let store = name.role() == Role::Store;
         let ca = if store { &trust.store_ca } else { &trust.ca };
-        let signed =
-            ca.sign_with_dns_names(&request.request, &name, &[host.address], &dns_names(&app, &name));
-        let certificate =
-            signed.map_err(|error| ApiError::invalid(format!("requests[{number}].request: {error}")))?;
+        let signed = ca.sign_with_dns_names(
+            &request.request,
+            &name,
+            &[host.address],
+            &dns_names(&app, &name),
+        );
+        let certificate = signed
+            .map_err(|error| ApiError::invalid(format!("requests[{number}].request: {error}")))?;
         tracing::info!(%name, by = %peer.name, "certificate issued");
-        let revocation_list = ca.revocation_list(&name, &removed).map_err(ApiError::internal)?;
+        let revocation_list = ca
+            .revocation_list(&name, &removed)
+            .map_err(ApiError::internal)?;
         certificates.push(Certificate {
             certificate,
             ca_certificate: ca.certificate().to_owned(),
@@ -56,9 +69,16 @@ fn dns_names(app: &App, name: &SpiffeId) -> Vec<String> {
         return Vec::new();
     }
     let cache = app.cache();
-    let apis = cache.apis.values().filter_map(|api| api.spec.hostname.clone());
-    let names: BTreeSet<String> =
-        cache.applications.values().flat_map(|it| it.spec.dns_names()).chain(apis).collect();
+    let apis = cache
+        .apis
+        .values()
+        .filter_map(|api| api.spec.hostname.clone());
+    let names: BTreeSet<String> = cache
+        .applications
+        .values()
+        .flat_map(|it| it.spec.dns_names())
+        .chain(apis)
+        .collect();
     names.into_iter().collect()
 }
 
@@ -69,13 +89,27 @@ pub(super) async fn keyring(
     Extension(peer): Extension<Peer>,
 ) -> ApiResult<axum::Json<HostKeys>> {
     let ((host, spec), cache) = (host_of(&app, &peer)?, app.cache());
-    let local = cache.units.iter().filter(|(_, unit)| unit.status.placement_on(&host).is_some());
+    let local = cache
+        .units
+        .iter()
+        .filter(|(_, unit)| unit.status.placement_on(&host).is_some());
     let master = Keyring::new(app.trust.secret.0.as_bytes());
-    let mut keys = master
-        .export(local.map(|(name, unit)| (name, &unit.spec.application, unit.status.password_generation)));
+    let mut keys = master.export(local.map(|(name, unit)| {
+        (
+            name,
+            &unit.spec.application,
+            unit.status.password_generation,
+        )
+    }));
     for (name, unit) in &cache.units {
-        let role = credential_name(unit.spec.application.as_str(), unit.status.password_generation);
-        if cache.applications.get(&unit.spec.application).is_some_and(|it| it.spec.has_sidecars_in(&spec.dc))
+        let role = credential_name(
+            unit.spec.application.as_str(),
+            unit.status.password_generation,
+        );
+        if cache
+            .applications
+            .get(&unit.spec.application)
+            .is_some_and(|it| it.spec.has_sidecars_in(&spec.dc))
         {
             keys.passwords
                 .entry(name.clone())
@@ -83,36 +117,57 @@ pub(super) async fn keyring(
                 .insert(role.clone(), Secret(master.password(name, &role)));
         }
     }
-    for (name, _) in cache.applications.iter().filter(|(_, it)| it.spec.data_centers.contains(&spec.dc)) {
-        keys.application_keys.extend(master.application_key(name).map(|key| (name.clone(), key.0)));
+    for (name, _) in cache
+        .applications
+        .iter()
+        .filter(|(_, it)| it.spec.data_centers.contains(&spec.dc))
+    {
+        keys.application_keys.extend(
+            master
+                .application_key(name)
+                .map(|key| (name.clone(), key.0)),
+        );
     }
     Ok(axum::Json(keys))
 }
 
 /// The existing host to which the peer's certificate belongs.
 fn host_of(app: &App, peer: &Peer) -> ApiResult<(HostId, HostSpec)> {
-    let name =
-        peer.name.host().ok_or_else(|| ApiError::new(Code::Forbidden, "the caller belongs to no host"))?;
+    let name = peer
+        .name
+        .host()
+        .ok_or_else(|| ApiError::new(Code::Forbidden, "the caller belongs to no host"))?;
     let host = app
         .cache()
         .hosts
         .get(name)
         .map(|host| host.spec.clone())
         .filter(|host| Some(&host.dc) == peer.name.dc());
-    Ok((name.clone(), host.ok_or_else(|| ApiError::not_found("Host", name.as_str()))?))
+    Ok((
+        name.clone(),
+        host.ok_or_else(|| ApiError::not_found("Host", name.as_str()))?,
+    ))
 }
 
 /// Checks that the agent of `host` may request the identity.
 fn authorize(app: &App, peer: &Peer, host: &HostSpec, name: &SpiffeId) -> ApiResult<()> {
     let deny = |reason: &str| Err(ApiError::new(Code::Forbidden, format!("{name}: {reason}")));
-    if (name.platform(), name.dc(), name.host()) != (peer.name.platform(), peer.name.dc(), peer.name.host()) {
-        return deny(&format!("{} may only request certificates for its own host", peer.name));
+    if (name.platform(), name.dc(), name.host())
+        != (peer.name.platform(), peer.name.dc(), peer.name.host())
+    {
+        return deny(&format!(
+            "{} may only request certificates for its own host",
+            peer.name
+        ));
     }
     match name.role() {
         Role::Store if !host.control => deny("only a control host runs an etcd member"),
         Role::Agent | Role::Gateway | Role::Telemetry | Role::Postgres | Role::Store => Ok(()),
         Role::Application => {
-            let (cache, application) = (app.cache(), name.subject().and_then(|name| AppId::new(name).ok()));
+            let (cache, application) = (
+                app.cache(),
+                name.subject().and_then(|name| AppId::new(name).ok()),
+            );
             match application.and_then(|name| cache.applications.get(&name)) {
                 Some(application) if application.spec.data_centers.contains(&host.dc) => Ok(()),
                 _ => deny("the application does not run in this data center"),

@@ -35,11 +35,27 @@ pub(super) async fn credentials(
     Json(body): Json<DatabaseCredentialsRequest>,
 ) -> ApiResult<axum::Json<DatabaseCredentials>> {
     app.require::<ApplicationSpec>(&name).await?;
-    let (ca, keyring, cache) = (&app.trust.ca, Keyring::new(app.trust.secret.0.as_bytes()), app.cache());
-    let certificate =
-        ca.sign_for(&body.request, &SpiffeId::read_only(ca.platform()), &[], CREDENTIALS_LIFETIME);
-    let units = cache.units.iter().filter(|(_, unit)| unit.spec.application.as_str() == name);
-    let passwords = units.map(|(id, _)| (id.clone(), Secret(keyring.password(id, READ_ONLY_DATABASE_ROLE))));
+    let (ca, keyring, cache) = (
+        &app.trust.ca,
+        Keyring::new(app.trust.secret.0.as_bytes()),
+        app.cache(),
+    );
+    let certificate = ca.sign_for(
+        &body.request,
+        &SpiffeId::read_only(ca.platform()),
+        &[],
+        CREDENTIALS_LIFETIME,
+    );
+    let units = cache
+        .units
+        .iter()
+        .filter(|(_, unit)| unit.spec.application.as_str() == name);
+    let passwords = units.map(|(id, _)| {
+        (
+            id.clone(),
+            Secret(keyring.password(id, READ_ONLY_DATABASE_ROLE)),
+        )
+    });
     Ok(axum::Json(DatabaseCredentials {
         certificate: certificate.map_err(|error| ApiError::invalid(format!("request: {error}")))?,
         ca_certificate: ca.certificate().to_owned(),
@@ -58,14 +74,28 @@ pub(super) async fn losses(
     let (cache, path) = (app.cache(), format!("/v1/units/{name}/losses"));
     let read = async |host: &HostSpec| {
         let response = proxy::to_agent(&app, host, Method::GET, &path, None).await?;
-        response.json::<BTreeMap<String, LossManifest>>().await.map_err(|error| chain(&error))
+        response
+            .json::<BTreeMap<String, LossManifest>>()
+            .await
+            .map_err(|error| chain(&error))
     };
-    let results = join_all(cache.hosts.values().map(|host| read(&host.spec)).collect::<Vec<_>>()).await;
+    let results = join_all(
+        cache
+            .hosts
+            .values()
+            .map(|host| read(&host.spec))
+            .collect::<Vec<_>>(),
+    )
+    .await;
     let mut losses = UnitLosses::default();
     for (host, result) in cache.hosts.keys().zip(results) {
         match result {
             Ok(found) => {
-                losses.manifests.extend(found.into_iter().map(|(path, it)| (format!("{host}:{path}"), it)));
+                losses.manifests.extend(
+                    found
+                        .into_iter()
+                        .map(|(path, it)| (format!("{host}:{path}"), it)),
+                );
             }
             Err(cause) => drop(losses.unreachable.insert(host.clone(), cause)),
         }
@@ -76,10 +106,17 @@ pub(super) async fn losses(
 /// Streams the response journal of the host's gateway, as JSON lines.
 #[utoipa::path(get, path = "/v1/hosts/{name}/responses", tag = "platform", params(("name" = String, Path,)),
     responses((status = 200, body = String, content_type = "application/jsonl")))]
-pub(super) async fn responses(State(app): State<App>, Path(name): Path<String>) -> ApiResult<Response> {
+pub(super) async fn responses(
+    State(app): State<App>,
+    Path(name): Path<String>,
+) -> ApiResult<Response> {
     let host = app.require::<HostSpec>(&name).await?;
     let response = proxy::to_agent(&app, &host.spec, Method::GET, "/v1/responses", None).await;
-    let response = response.map_err(|cause| ApiError::new(Code::Rejected, format!("{name}: {cause}")))?;
-    Ok(([(header::CONTENT_TYPE, "application/jsonl")], Body::from_stream(response.bytes_stream()))
+    let response =
+        response.map_err(|cause| ApiError::new(Code::Rejected, format!("{name}: {cause}")))?;
+    Ok((
+        [(header::CONTENT_TYPE, "application/jsonl")],
+        Body::from_stream(response.bytes_stream()),
+    )
         .into_response())
 }

@@ -44,16 +44,22 @@ pub(super) async fn create(
     body: UnauthorizedBody,
 ) -> ApiResult<Response> {
     let scope = |body: &JoinTokenRequest| {
-        Ok(Scope { target: Some(HostSpec::key(body.host.as_str())), ..Scope::default() })
+        Ok(Scope {
+            target: Some(HostSpec::key(body.host.as_str())),
+            ..Scope::default()
+        })
     };
     let body = body.authorize(&app, scope).await?;
     if body.ttl_s == 0 || body.ttl_s > TTL_S_MAX {
-        return Err(ApiError::invalid(format!("ttl_s: must be between 1 and {TTL_S_MAX}")));
+        return Err(ApiError::invalid(format!(
+            "ttl_s: must be between 1 and {TTL_S_MAX}"
+        )));
     }
     let _lock = app.write_lock.lock().await;
     let host = app.require::<HostSpec>(body.host.as_str()).await?.spec;
     if host.control && !caller.has_certificate() {
-        let detail = "a control host receives the CA keys, so its token requires an operator certificate";
+        let detail =
+            "a control host receives the CA keys, so its token requires an operator certificate";
         return Err(ApiError::new(Code::Forbidden, detail));
     }
     let now = Timestamp::now();
@@ -69,10 +75,20 @@ pub(super) async fn create(
     let mut approval = None;
     if approval_required(&app, &caller.name).await? {
         approval = Some(
-            operations::submit(&app, &caller, &Join { host: body.host.clone(), token: id.clone() }).await?,
+            operations::submit(
+                &app,
+                &caller,
+                &Join {
+                    host: body.host.clone(),
+                    token: id.clone(),
+                },
+            )
+            .await?,
         );
     }
-    let pending_approval = approval.as_ref().map(|submitted| submitted.response.operation.name().to_owned());
+    let pending_approval = approval
+        .as_ref()
+        .map(|submitted| submitted.response.operation.name().to_owned());
     let (control, created_by) = (servers(&app, &host), caller.name);
     let token = JoinToken {
         id,
@@ -96,21 +112,39 @@ pub(super) async fn create(
         ca_certificate: ca.certificate().to_owned(),
         revocation_list: String::new(),
     };
-    Ok((StatusCode::CREATED, axum::Json(JoinTokenResponse { token, certificate, control })).into_response())
+    Ok((
+        StatusCode::CREATED,
+        axum::Json(JoinTokenResponse {
+            token,
+            certificate,
+            control,
+        }),
+    )
+        .into_response())
 }
 
 /// URLs of this server and of the other control hosts, except the joining one.
 fn servers(app: &App, joining: &HostSpec) -> Vec<String> {
     let cache = app.cache();
-    let others = cache.control_hosts().filter(|host| app.store().is_shared() && *host != joining);
-    let others = others.map(HostSpec::control_address).filter(|other| *other != app.address);
-    iter::once(app.address).chain(others).map(|address| format!("https://{address}")).collect()
+    let others = cache
+        .control_hosts()
+        .filter(|host| app.store().is_shared() && *host != joining);
+    let others = others
+        .map(HostSpec::control_address)
+        .filter(|other| *other != app.address);
+    iter::once(app.address)
+        .chain(others)
+        .map(|address| format!("https://{address}"))
+        .collect()
 }
 
 /// Lists join tokens.
 #[utoipa::path(get, path = "/v1/tokens", tag = "identities",
     responses((status = 200, body = JoinTokenList)))]
-pub(super) async fn list(State(app): State<App>, _: Operator) -> ApiResult<axum::Json<JoinTokenList>> {
+pub(super) async fn list(
+    State(app): State<App>,
+    _: Operator,
+) -> ApiResult<axum::Json<JoinTokenList>> {
     let mut items = read_all(&app).await?;
     items.sort_by_key(|token| std::cmp::Reverse(token.created_at));
     Ok(axum::Json(JoinTokenList { items }))
@@ -126,7 +160,8 @@ pub(super) async fn delete(
 ) -> ApiResult<StatusCode> {
     let key = join_tokens::key(&id);
     let revision = join_tokens::require(&app, &id).await?.revision;
-    app.commit(Txn::new().check(&*key, revision).delete(&*key)).await?;
+    app.commit(Txn::new().check(&*key, revision).delete(&*key))
+        .await?;
     tracing::warn!(token = id, by, "join token deleted");
     Ok(StatusCode::NO_CONTENT)
 }
@@ -141,17 +176,28 @@ pub(super) async fn join(
     Json(body): Json<JoinRequest>,
 ) -> ApiResult<axum::Json<JoinReply>> {
     let forbidden = |reason: String| ApiError::new(Code::Forbidden, reason);
-    let presented = peer.name.subject().filter(|_| peer.name.role() == Role::Joiner).zip(peer.name.host());
-    let (id, name) = presented.ok_or_else(|| forbidden(format!("{} is not a join token", peer.name)))?;
+    let presented = peer
+        .name
+        .subject()
+        .filter(|_| peer.name.role() == Role::Joiner)
+        .zip(peer.name.host());
+    let (id, name) =
+        presented.ok_or_else(|| forbidden(format!("{} is not a join token", peer.name)))?;
     let mut host = app.require::<HostSpec>(name.as_str()).await?;
-    let Some(Stored { value: token, revision }) =
-        codec::read::<JoinToken>(&**app.store(), &join_tokens::key(id)).await?
+    let Some(Stored {
+        value: token,
+        revision,
+    }) = codec::read::<JoinToken>(&**app.store(), &join_tokens::key(id)).await?
     else {
-        return Err(forbidden(format!("token {id} does not exist; it may have been deleted")));
+        return Err(forbidden(format!(
+            "token {id} does not exist; it may have been deleted"
+        )));
     };
     // A host that was deleted and added again may be a control host now.
     if host.metadata.created_at > Some(token.created_at) {
-        return Err(forbidden(format!("token {id} is for an earlier host named {name}")));
+        return Err(forbidden(format!(
+            "token {id} is for an earlier host named {name}"
+        )));
     }
     let now = Timestamp::now();
     let agent = SpiffeId::in_dc(peer.name.platform(), &host.spec.dc, Role::Agent).on(name);
@@ -162,11 +208,14 @@ pub(super) async fn join(
     if usage == Usage::First {
         // Two agents must never manage the same databases.
         if app.is_reporting(name) {
-            let detail = format!("the agent of {name} is still running; stop it before the host joins again");
+            let detail = format!(
+                "the agent of {name} is still running; stop it before the host joins again"
+            );
             return Err(ApiError::new(Code::Rejected, detail));
         }
         // Commit before responding, so that the token works only once.
-        let mut txn = join_tokens::save(&join_tokens::mark_used(token, &body.request, now), revision)?;
+        let mut txn =
+            join_tokens::save(&join_tokens::mark_used(token, &body.request, now), revision)?;
         host.status.joined_at = Some(now);
         txn.save(&host)?;
         app.commit(txn).await?;
@@ -179,8 +228,15 @@ pub(super) async fn join(
             ca_certificate: ca.certificate().to_owned(),
             revocation_list: String::new(),
         },
-        members: cache.control_hosts().map(|member| (member.dc.clone(), member.address)).collect(),
-        files: if host.spec.control { app.trust.control_files.clone() } else { BTreeMap::new() },
+        members: cache
+            .control_hosts()
+            .map(|member| (member.dc.clone(), member.address))
+            .collect(),
+        files: if host.spec.control {
+            app.trust.control_files.clone()
+        } else {
+            BTreeMap::new()
+        },
         host: host.spec,
     }))
 }
@@ -188,10 +244,12 @@ pub(super) async fn join(
 /// Deletes tokens past their retention, and enforces the limit.
 async fn prune(app: &App, now: Timestamp) -> ApiResult<()> {
     let all = read_all(app).await?;
-    let (expired, retained): (Vec<_>, Vec<_>) =
-        all.into_iter().partition(|token| join_tokens::is_past_retention(token, now));
+    let (expired, retained): (Vec<_>, Vec<_>) = all
+        .into_iter()
+        .partition(|token| join_tokens::is_past_retention(token, now));
     for token in expired {
-        app.commit(Txn::new().delete(join_tokens::key(&token.id))).await?;
+        app.commit(Txn::new().delete(join_tokens::key(&token.id)))
+            .await?;
     }
     if retained.len() < TOKENS_MAX {
         return Ok(());
@@ -202,5 +260,9 @@ async fn prune(app: &App, now: Timestamp) -> ApiResult<()> {
 
 async fn read_all(app: &App) -> ApiResult<Vec<JoinToken>> {
     let listing = app.store().list(join_tokens::PREFIX).await?;
-    listing.entries.iter().map(|entry| Ok(codec::decode(entry)?.value)).collect()
+    listing
+        .entries
+        .iter()
+        .map(|entry| Ok(codec::decode(entry)?.value))
+        .collect()
 }

@@ -22,53 +22,112 @@ type Gauges<T> = Family<Vec<(&'static str, String)>, Gauge<T, AtomicU64>>;
 #[utoipa::path(get, path = "/metrics", tag = "platform",
     responses((status = 200, body = String, content_type = "application/openmetrics-text")))]
 pub(super) async fn get(State(app): State<App>) -> ApiResult<impl IntoResponse> {
-    let (mut registry, status) = (app.metrics.clone().into_registry(), crate::status::status(&app));
+    let (mut registry, status) = (
+        app.metrics.clone().into_registry(),
+        crate::status::status(&app),
+    );
     let mut gauge =
         |name: &str, help: &str, value: u64| registry.register(name, help, ConstGauge::new(value));
-    gauge("is_leader", "1 if this server is the leader", app.leader.term().is_some().into());
-    gauge("records_unreadable", "Corrupt store records", status.unreadable.len() as u64);
-    gauge("datacenters", "Number of data centers", status.agents.len() as u64);
+    gauge(
+        "is_leader",
+        "1 if this server is the leader",
+        app.leader.term().is_some().into(),
+    );
+    gauge(
+        "records_unreadable",
+        "Corrupt store records",
+        status.unreadable.len() as u64,
+    );
+    gauge(
+        "datacenters",
+        "Number of data centers",
+        status.agents.len() as u64,
+    );
     gauge("hosts", "Number of hosts", status.hosts.len() as u64);
-    gauge("applications", "Number of applications", app.cache().applications.len() as u64);
+    gauge(
+        "applications",
+        "Number of applications",
+        app.cache().applications.len() as u64,
+    );
     gauge("units", "Number of units", status.units.len() as u64);
-    gauge("operations", "Number of unfinished operations", status.operations.len() as u64);
+    gauge(
+        "operations",
+        "Number of unfinished operations",
+        status.operations.len() as u64,
+    );
     if let Some(store) = &status.store {
         gauge("store_size_bytes", "Size of the store on disk", store.bytes);
-        gauge("store_quota_bytes", "Size at which the store rejects writes", store.quota_bytes);
-        gauge("store_alarm", "1 if the store is full or nearly full", store.alarm.is_some().into());
+        gauge(
+            "store_quota_bytes",
+            "Size at which the store rejects writes",
+            store.quota_bytes,
+        );
+        gauge(
+            "store_alarm",
+            "1 if the store is full or nearly full",
+            store.alarm.is_some().into(),
+        );
     }
     let ages = Gauges::<f64>::default();
     for (host, agent) in &app.observed().agents {
-        ages.get_or_create(&vec![("name", host.to_string())]).set(agent.at.elapsed().as_secs_f64());
+        ages.get_or_create(&vec![("name", host.to_string())])
+            .set(agent.at.elapsed().as_secs_f64());
     }
-    registry.register("agent_report_age_seconds", "Age of the agent's latest report", ages);
+    registry.register(
+        "agent_report_age_seconds",
+        "Age of the agent's latest report",
+        ages,
+    );
     unit_gauges(&mut registry, &status);
     lag_gauges(&mut registry, &status);
     let mut text = String::new();
     prometheus_client::encoding::text::encode(&mut text, &registry).map_err(ApiError::internal)?;
-    Ok(([(header::CONTENT_TYPE, dujiang_service::metrics::MEDIA_TYPE)], text))
+    Ok((
+        [(header::CONTENT_TYPE, dujiang_service::metrics::MEDIA_TYPE)],
+        text,
+    ))
 }
 
 fn unit_gauges(registry: &mut Registry, status: &Status) {
     let mut gauge = |name: &str, help: &str, value: fn(&UnitView) -> Option<u64>| {
         let family = Gauges::<u64>::default();
-        for (unit, value) in status.units.iter().filter_map(|(unit, view)| Some((unit, value(view)?))) {
-            family.get_or_create(&vec![("name", unit.to_string())]).set(value);
+        for (unit, value) in status
+            .units
+            .iter()
+            .filter_map(|(unit, view)| Some((unit, value(view)?)))
+        {
+            family
+                .get_or_create(&vec![("name", unit.to_string())])
+                .set(value);
         }
         registry.register(name, help, family);
     };
-    gauge("unit_epoch", "Current epoch", |view| Some(view.unit.status.epoch.0));
-    gauge("unit_serving", "0 while requests are held", |view| Some((!view.unit.status.phase.holds()).into()));
-    gauge("unit_sync_replication_required", "1 if durability is synchronous", |view| {
-        Some((view.unit.spec.durability == Durability::Synchronous).into())
+    gauge("unit_epoch", "Current epoch", |view| {
+        Some(view.unit.status.epoch.0)
     });
-    gauge("unit_fully_replicated", "1 if every standby is in the sync set", |view| {
-        Some((view.rpo.durability.fully_replicated == ConditionStatus::True).into())
+    gauge("unit_serving", "0 while requests are held", |view| {
+        Some((!view.unit.status.phase.holds()).into())
     });
-    gauge("unit_failover_automatic", "0 if failover needs an operator", |view| {
-        Some(view.rpo.automatic.into())
-    });
-    gauge("unit_at_risk_bytes", "Acknowledged WAL that may be unreplicated", |view| view.rpo.at_risk_bytes);
+    gauge(
+        "unit_sync_replication_required",
+        "1 if durability is synchronous",
+        |view| Some((view.unit.spec.durability == Durability::Synchronous).into()),
+    );
+    gauge(
+        "unit_fully_replicated",
+        "1 if every standby is in the sync set",
+        |view| Some((view.rpo.durability.fully_replicated == ConditionStatus::True).into()),
+    );
+    gauge(
+        "unit_failover_automatic",
+        "0 if failover needs an operator",
+        |view| Some(view.rpo.automatic.into()),
+    );
+    gauge(
+        "unit_at_risk_bytes",
+        "Acknowledged WAL that may be unreplicated",
+        |view| view.rpo.at_risk_bytes,
+    );
 }
 
 fn lag_gauges(registry: &mut Registry, status: &Status) {
@@ -77,13 +136,27 @@ fn lag_gauges(registry: &mut Registry, status: &Status) {
         for (dc, lag) in &view.rpo.lag {
             let labels = vec![("name", unit.to_string()), ("replica", dc.to_string())];
             bytes.get_or_create(&labels).set(lag.bytes);
-            seconds.get_or_create(&labels).set(Duration::from_millis(lag.lag_ms).as_secs_f64());
+            seconds
+                .get_or_create(&labels)
+                .set(Duration::from_millis(lag.lag_ms).as_secs_f64());
             if let Some(count) = lag.transactions {
                 transactions.get_or_create(&labels).set(count);
             }
         }
     }
-    registry.register("replication_lag_bytes", "Replication lag in WAL bytes", bytes);
-    registry.register("replication_lag_seconds", "Replication lag in seconds", seconds);
-    registry.register("replication_lag_transactions", "Replication lag in transactions", transactions);
+    registry.register(
+        "replication_lag_bytes",
+        "Replication lag in WAL bytes",
+        bytes,
+    );
+    registry.register(
+        "replication_lag_seconds",
+        "Replication lag in seconds",
+        seconds,
+    );
+    registry.register(
+        "replication_lag_transactions",
+        "Replication lag in transactions",
+        transactions,
+    );
 }

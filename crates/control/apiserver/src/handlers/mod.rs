@@ -81,7 +81,10 @@ pub(crate) fn routes() -> Routes {
     all.add(Action::ReportsRead, routes!(app_reports::get));
     all.add(Action::LogsRead, routes!(telemetry::logs));
     all.add(Action::LogsRead, routes!(telemetry::tail));
-    all.add(Action::MetricsRead, routes!(telemetry::query, telemetry::query_form));
+    all.add(
+        Action::MetricsRead,
+        routes!(telemetry::query, telemetry::query_form),
+    );
     all.add(Action::MetricsRead, routes!(telemetry::label));
     all.add(Action::MetricsRead, routes!(telemetry::status));
     all.add(Action::MetricsRead, routes!(telemetry::alertmanager));

@@ -44,9 +44,17 @@ pub(super) async fn complete(
 ) -> ApiResult<Response> {
     let config = load_config(&app)?;
     let store = app.audit_log.store();
-    let known_device = devices::user_of(store, &app.trust.secret, &headers).await?.is_some();
+    let known_device = devices::user_of(store, &app.trust.secret, &headers)
+        .await?
+        .is_some();
     let (action, via) = (Action::SessionsCreate, AuthMethod::Oidc);
-    let mut attempt = Attempt { action, name: String::new(), from, via, known_device };
+    let mut attempt = Attempt {
+        action,
+        name: String::new(),
+        from,
+        via,
+        known_device,
+    };
     attempt.check_lockout(&app, None).await?;
     let identity = match app.oidc.exchange(&config, &request).await {
         Ok(identity) => identity,
@@ -65,7 +73,10 @@ pub(super) async fn complete(
         attempt.fail(&app, None, Code::NotAdmitted).await?;
         return Err(ApiError::new(
             Code::NotAdmitted,
-            format!("{:?} is not an enabled user of this platform; contact an administrator", identity.name),
+            format!(
+                "{:?} is not an enabled user of this platform; contact an administrator",
+                identity.name
+            ),
         ));
     };
     let (txn, user) = bind_subject(user, identity)?;
@@ -77,12 +88,20 @@ pub(super) async fn complete(
 
 fn load_config(app: &App) -> ApiResult<OidcConfig> {
     let config = app.oidc.config().map_err(|error| unavailable(&error))?;
-    config.ok_or_else(|| ApiError::new(Code::NotFound, "OIDC is not configured; sign in with a password"))
+    config.ok_or_else(|| {
+        ApiError::new(
+            Code::NotFound,
+            "OIDC is not configured; sign in with a password",
+        )
+    })
 }
 
 fn unavailable(error: &Error) -> ApiError {
     tracing::error!(error = chain(error), "OIDC provider unavailable");
-    ApiError::new(Code::ProviderUnavailable, "sign in with a password, or try again")
+    ApiError::new(
+        Code::ProviderUnavailable,
+        "sign in with a password, or try again",
+    )
 }
 
 /// Finds the enabled user with that name, unless it is bound to another OIDC subject.
@@ -92,22 +111,39 @@ async fn find_user(app: &App, identity: &OidcIdentity) -> ApiResult<Option<Store
     }
     let user = users::get(app.audit_log.store(), &identity.name).await?;
     Ok(user.filter(|Stored { value, .. }| {
-        let is_same = value.subject.as_ref().is_none_or(|subject| *subject == identity.subject);
+        let is_same = value
+            .subject
+            .as_ref()
+            .is_none_or(|subject| *subject == identity.subject);
         is_same && !value.service && !value.disabled
     }))
 }
 
 /// Binds the user to the OIDC subject on first login, and invalidates an unused one-time password.
 fn bind_subject(user: Stored<User>, identity: OidcIdentity) -> ApiResult<(Txn, Stored<User>)> {
-    let Stored { mut value, revision } = user;
+    let Stored {
+        mut value,
+        revision,
+    } = user;
     if value.subject.is_some() {
         return Ok((Txn::new(), Stored { value, revision }));
     }
     if value.must_change {
-        value = User { password: String::new(), must_change: false, generation: Uuid::new_v4(), ..value };
+        value = User {
+            password: String::new(),
+            must_change: false,
+            generation: Uuid::new_v4(),
+            ..value
+        };
     }
-    let value = User { subject: Some(identity.subject), activated: true, ..value };
+    let value = User {
+        subject: Some(identity.subject),
+        activated: true,
+        ..value
+    };
     let key = users::key(&identity.name);
-    let txn = Txn::new().check(&*key, revision).put(key, codec::encode(&value)?);
+    let txn = Txn::new()
+        .check(&*key, revision)
+        .put(key, codec::encode(&value)?);
     Ok((txn, Stored { value, revision }))
 }

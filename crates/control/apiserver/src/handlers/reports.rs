@@ -32,10 +32,15 @@ pub(super) async fn agent(
 ) -> ApiResult<axum::Json<AgentReply>> {
     let (host, dc) = known_host(&app, &host)?;
     if report.dc != dc {
-        return Err(ApiError::invalid(format!("dc: the report is about {}, not {dc}", report.dc)));
+        return Err(ApiError::invalid(format!(
+            "dc: the report is about {}, not {dc}",
+            report.dc
+        )));
     }
     if report.session.is_empty() || report.session.len() > SESSION_LEN_MAX {
-        return Err(ApiError::invalid(format!("session: 1 to {SESSION_LEN_MAX} bytes")));
+        return Err(ApiError::invalid(format!(
+            "session: 1 to {SESSION_LEN_MAX} bytes"
+        )));
     }
     let (renew, units) = (report.renew.clone(), report.units.keys().cloned().collect());
     let term = app.leader.term();
@@ -62,7 +67,12 @@ pub(super) async fn agent(
         }
     }
     let revision = app.cache().revision;
-    Ok(axum::Json(AgentReply { is_leader: term.is_some(), leases, revision, preflight }))
+    Ok(axum::Json(AgentReply {
+        is_leader: term.is_some(),
+        leases,
+        revision,
+        preflight,
+    }))
 }
 
 /// Grants a lease if the committed unit allows it. The grant is recorded before the response, so that no
@@ -79,7 +89,11 @@ async fn grant(
     epoch: Epoch,
 ) -> ApiResult<Option<(UnitId, Lease)>> {
     let cache = app.cache();
-    let Some(watched) = cache.units.get(&unit).filter(|unit| unit.status.host_in(dc) == Some(host)) else {
+    let Some(watched) = cache
+        .units
+        .get(&unit)
+        .filter(|unit| unit.status.host_in(dc) == Some(host))
+    else {
         return Ok(None);
     };
     let cell = app.unit(&unit);
@@ -93,9 +107,17 @@ async fn grant(
     if app.leader.term() != term {
         return Ok(None);
     }
-    let Some(lease_ms) = cell.grant(dc, epoch, app.now_ms()) else { return Ok(None) };
+    let Some(lease_ms) = cell.grant(dc, epoch, app.now_ms()) else {
+        return Ok(None);
+    };
     app.metrics.leases_granted.inc();
-    Ok(Some((unit, Lease { epoch, ttl_ms: app.leader.lease_ms(dc, lease_ms) })))
+    Ok(Some((
+        unit,
+        Lease {
+            epoch,
+            ttl_ms: app.leader.lease_ms(dc, lease_ms),
+        },
+    )))
 }
 
 /// Streams data centers, hosts, applications and units like `/v1/watch`, but status changes only for the host's own units.
@@ -107,7 +129,10 @@ pub(super) async fn watch(
     Extension(disconnect): Extension<Disconnect>,
     Path(host): Path<String>,
 ) -> ApiResult<Response> {
-    let mut events = app.extension::<AgentFeed>().subscribe(&**app.store(), &host).await?;
+    let mut events = app
+        .extension::<AgentFeed>()
+        .subscribe(&**app.store(), &host)
+        .await?;
     respond(&app, &caller, disconnect, |sender| async move {
         loop {
             tokio::select! {
@@ -136,7 +161,9 @@ pub(super) async fn gateway(
 /// A host's name and data center. Only existing hosts may report, which bounds the observed state.
 fn known_host(app: &App, name: &str) -> ApiResult<(HostId, DcId)> {
     let known = |host| Some((app.cache().hosts.get(&host)?.spec.dc.clone(), host));
-    let (dc, host) =
-        HostId::new(name).ok().and_then(known).ok_or_else(|| ApiError::not_found("Host", name))?;
+    let (dc, host) = HostId::new(name)
+        .ok()
+        .and_then(known)
+        .ok_or_else(|| ApiError::not_found("Host", name))?;
     Ok((host, dc))
 }

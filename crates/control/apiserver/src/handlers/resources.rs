@@ -44,7 +44,9 @@ pub(super) struct ListQuery {
 }
 
 pub(super) fn parse_selector(text: Option<&str>) -> ApiResult<Selector> {
-    text.unwrap_or_default().parse().map_err(|error| ApiError::invalid(format!("selector: {error}")))
+    text.unwrap_or_default()
+        .parse()
+        .map_err(|error| ApiError::invalid(format!("selector: {error}")))
 }
 
 /// Lists the resource kinds.
@@ -53,29 +55,38 @@ pub(super) async fn discovery(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
 ) -> ApiResult<Json<Discovery>> {
-    let reads_operations = authz::visibility(&app, &caller, OperationSpec::PLURAL).await.is_ok();
+    let reads_operations = authz::visibility(&app, &caller, OperationSpec::PLURAL)
+        .await
+        .is_ok();
     // Evaluating the policies for every kind must not block lease renewals.
     let build = tokio::task::spawn_blocking(move || {
         let (mut discovery, policies) = (app.kinds.discovery(), app.policies.get());
         for DynKind { info, access, .. } in app.kinds.iter() {
-            let allowed = [Action::ResourcesRead, Action::ResourcesWrite, Action::ResourcesDelete]
-                .iter()
-                .filter(|action| {
-                    // A tenant's users read the operations on their resources.
-                    reads_operations
-                        && **action == Action::ResourcesRead
-                        && info.plural == OperationSpec::PLURAL
-                        || policies
-                            .authorize_any_scope(
-                                &caller.name,
-                                &caller.grants,
-                                **action,
-                                &info.plural,
-                                *access,
-                            )
-                            .is_ok()
-                });
-            discovery.allowed_actions.insert(info.plural.clone(), allowed.map(Action::to_string).collect());
+            let allowed = [
+                Action::ResourcesRead,
+                Action::ResourcesWrite,
+                Action::ResourcesDelete,
+            ]
+            .iter()
+            .filter(|action| {
+                // A tenant's users read the operations on their resources.
+                reads_operations
+                    && **action == Action::ResourcesRead
+                    && info.plural == OperationSpec::PLURAL
+                    || policies
+                        .authorize_any_scope(
+                            &caller.name,
+                            &caller.grants,
+                            **action,
+                            &info.plural,
+                            *access,
+                        )
+                        .is_ok()
+            });
+            discovery.allowed_actions.insert(
+                info.plural.clone(),
+                allowed.map(Action::to_string).collect(),
+            );
         }
         discovery
     });
@@ -85,7 +96,10 @@ pub(super) async fn discovery(
 /// Returns the JSON Schema of a kind.
 #[utoipa::path(get, path = "/v1/schemas/{kind}", tag = "resources", params(("kind" = String, Path)),
     responses((status = 200, body = Value)))]
-pub(super) async fn schema(State(app): State<App>, Path(kind): Path<String>) -> ApiResult<Json<Value>> {
+pub(super) async fn schema(
+    State(app): State<App>,
+    Path(kind): Path<String>,
+) -> ApiResult<Json<Value>> {
     Ok(Json(app.kind(&kind)?.json_schema()))
 }
 
@@ -101,18 +115,34 @@ pub(super) async fn list(
     let (kind, selector) = (app.kind(&kind)?, parse_selector(query.selector.as_deref())?);
     let limit = query.limit.unwrap_or(PAGE_MAX);
     if !(1..=PAGE_MAX).contains(&limit) {
-        return Err(ApiError::invalid(format!("limit: {limit} is not between 1 and {PAGE_MAX}")));
+        return Err(ApiError::invalid(format!(
+            "limit: {limit} is not between 1 and {PAGE_MAX}"
+        )));
     }
     let listing = app.store().list(&kind.key("")).await?;
     let after = kind.key(&query.after.unwrap_or_default());
-    let documents = listing.entries.iter().filter(|entry| entry.key > after).map(codec::document);
+    let documents = listing
+        .entries
+        .iter()
+        .filter(|entry| entry.key > after)
+        .map(codec::document);
     let mut matching = documents.filter(|result| match result {
-        Ok(item) => selector.matches(&item.metadata.labels) && visibility.includes_document(&app.kinds, item),
+        Ok(item) => {
+            selector.matches(&item.metadata.labels)
+                && visibility.includes_document(&app.kinds, item)
+        }
         Err(_) => visibility == Visibility::All,
     });
     let items: Vec<Document> = matching.by_ref().take(limit).collect::<Result<_, _>>()?;
-    let next = matching.next().and(items.last()).map(|last| last.name().to_owned());
-    Ok(Json(ResourceList { revision: listing.revision, items, next }))
+    let next = matching
+        .next()
+        .and(items.last())
+        .map(|last| last.name().to_owned());
+    Ok(Json(ResourceList {
+        revision: listing.revision,
+        items,
+        next,
+    }))
 }
 
 /// Lists operations, ordered by name.
@@ -124,7 +154,13 @@ pub(super) async fn list_operations(
     visibility: Extension<Visibility>,
     query: Query<ListQuery>,
 ) -> ApiResult<Json<ResourceList>> {
-    list(app, visibility, Path(OperationSpec::PLURAL.to_owned()), query).await
+    list(
+        app,
+        visibility,
+        Path(OperationSpec::PLURAL.to_owned()),
+        query,
+    )
+    .await
 }
 
 /// Reads a resource.
@@ -136,8 +172,10 @@ pub(super) async fn get(
     Path((plural, name)): Path<(String, String)>,
 ) -> ApiResult<Response> {
     let kind = app.kind(&plural)?;
-    let entry =
-        app.entry(&plural, &name).await?.ok_or_else(|| ApiError::not_found(&kind.info.kind, &name))?;
+    let entry = app
+        .entry(&plural, &name)
+        .await?
+        .ok_or_else(|| ApiError::not_found(&kind.info.kind, &name))?;
     Ok(resource_response(StatusCode::OK, &codec::document(&entry)?))
 }
 
@@ -160,9 +198,21 @@ pub(super) async fn put(
 ) -> ApiResult<Response> {
     let kind = app.kind(&plural)?;
     if !kind.info.writable {
-        return Err(ApiError::new(Code::MethodNotAllowed, format!("{plural} cannot be written with PUT")));
+        return Err(ApiError::new(
+            Code::MethodNotAllowed,
+            format!("{plural} cannot be written with PUT"),
+        ));
     }
-    write(&app, &caller, kind, &name, Some(&body.for_admission()?), &headers, query.dry_run).await
+    write(
+        &app,
+        &caller,
+        kind,
+        &name,
+        Some(&body.for_admission()?),
+        &headers,
+        query.dry_run,
+    )
+    .await
 }
 
 /// Deletes a resource that no other depends on.
@@ -179,7 +229,16 @@ pub(super) async fn delete(
     Query(query): Query<WriteQuery>,
     headers: HeaderMap,
 ) -> ApiResult<Response> {
-    write(&app, &caller, app.kind(&plural)?, &name, None, &headers, query.dry_run).await
+    write(
+        &app,
+        &caller,
+        app.kind(&plural)?,
+        &name,
+        None,
+        &headers,
+        query.dry_run,
+    )
+    .await
 }
 
 /// Admits and commits a put, or a deletion if `input` is `None`. The store layer adds the audit entry.
@@ -203,12 +262,25 @@ async fn write(
             let (kind, object) = (kind.info.plural.clone(), name.to_owned());
             let submitted = match input.cloned() {
                 Some(document) => {
-                    operations::submit(app, caller, &Apply { kind, object, document, base: request.base() })
-                        .await?
+                    operations::submit(
+                        app,
+                        caller,
+                        &Apply {
+                            kind,
+                            object,
+                            document,
+                            base: request.base(),
+                        },
+                    )
+                    .await?
                 }
                 None => operations::submit(app, caller, &Delete { kind, object }).await?,
             };
-            let response = if dry_run { submitted.response } else { submitted.commit(app).await? };
+            let response = if dry_run {
+                submitted.response
+            } else {
+                submitted.commit(app).await?
+            };
             return Ok((StatusCode::ACCEPTED, warnings, Json(response)).into_response());
         }
         let old = request.old.clone();
@@ -228,13 +300,20 @@ async fn write(
         };
         return Ok((warnings, response).into_response());
     }
-    Err(ApiError::new(Code::RevisionConflict, format!("{} keeps changing; try again", kind.key(name))))
+    Err(ApiError::new(
+        Code::RevisionConflict,
+        format!("{} keeps changing; try again", kind.key(name)),
+    ))
 }
 
 /// Encodes warnings as Kubernetes does (RFC 7234, section 5.5).
 fn warning_headers(warnings: &[String]) -> HeaderMap {
     let values = warnings.iter().take(WARNINGS_MAX).filter_map(|text| {
-        let text: String = text.chars().filter(|it| !it.is_control()).take(WARNING_CHARS_MAX).collect();
+        let text: String = text
+            .chars()
+            .filter(|it| !it.is_control())
+            .take(WARNING_CHARS_MAX)
+            .collect();
         HeaderValue::from_bytes(format!("299 - {}", Value::from(text)).as_bytes()).ok()
     });
     values.map(|value| (header::WARNING, value)).collect()

@@ -55,7 +55,10 @@ impl RoutingEvents {
             Some(patch) => encode("patch", Some(table.version), &json!(patch).to_string()),
             None => encode("table", Some(table.version), &json!(table).to_string()),
         };
-        events.entry(base.map(|base| base.version)).or_insert_with(event).clone()
+        events
+            .entry(base.map(|base| base.version))
+            .or_insert_with(event)
+            .clone()
     }
 }
 
@@ -68,7 +71,10 @@ pub(super) async fn watch(
     Extension(disconnect): Extension<Disconnect>,
     Query(query): Query<WatchQuery>,
 ) -> ApiResult<Response> {
-    let (mut tables, events) = (app.table.subscribe(), app.extension::<RoutingEvents>().clone());
+    let (mut tables, events) = (
+        app.table.subscribe(),
+        app.extension::<RoutingEvents>().clone(),
+    );
     respond(&app, &caller, disconnect, |sender| async move {
         let mut sent = None;
         loop {

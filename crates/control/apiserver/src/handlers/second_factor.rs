@@ -44,7 +44,10 @@ pub(super) async fn generate(
     caller.session.as_ref().ok_or_else(no_session)?;
     let secret = factors::new_secret();
     let uri = secret.uri(app.trust.ca.platform().as_str(), &caller.name);
-    Ok(axum::Json(TotpSetup { secret: secret.into(), uri }))
+    Ok(axum::Json(TotpSetup {
+        secret: secret.into(),
+        uri,
+    }))
 }
 
 /// Enrolls or replaces the caller's second factor.
@@ -66,8 +69,13 @@ pub(super) async fn enroll(
     let permit = app.hasher.acquire().await?;
     attempt.check(&app, &permit, request.password).await?;
     let consumed = attempt.consume_code(&app, &request.code).await?;
-    let replaced =
-        factors::replace(consumed, &attempt.name, request.secret, &request.new_code, Timestamp::now())?;
+    let replaced = factors::replace(
+        consumed,
+        &attempt.name,
+        request.secret,
+        &request.new_code,
+        Timestamp::now(),
+    )?;
     let (txn, recovery_codes) = replaced.ok_or_else(|| {
         ApiError::new(
             Code::CodeInvalid,

@@ -68,14 +68,20 @@ pub(super) async fn login(
     let name = request.user.trim().to_owned();
     let device_user = devices::user_of(app.audit_log.store(), &app.trust.secret, &headers).await?;
     let known_device = device_user.as_ref() == Some(&name);
-    let attempt =
-        Attempt { action: Action::SessionsCreate, name, from, via: AuthMethod::Password, known_device };
+    let attempt = Attempt {
+        action: Action::SessionsCreate,
+        name,
+        from,
+        via: AuthMethod::Password,
+        known_device,
+    };
     let permit = app.hasher.acquire().await?;
     let user = attempt.check(&app, &permit, request.password).await?;
     let consumed = attempt.consume_code(&app, &request.code).await?;
     let now = Timestamp::now();
     let audit_log = &app.audit_log;
-    let (txn, active) = sessions::create(audit_log.store(), consumed, &attempt.name, user, now).await?;
+    let (txn, active) =
+        sessions::create(audit_log.store(), consumed, &attempt.name, user, now).await?;
     let txn = txn.delete(users::failures_key(&attempt.name, known_device));
     attempt.commit(&app, txn).await?;
     tracing::info!(user = attempt.name, %from, "login succeeded");
@@ -89,8 +95,15 @@ pub(super) async fn get(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
 ) -> ApiResult<axum::Json<Session>> {
-    let Caller { name, grants, session: active, .. } = caller;
-    Ok(axum::Json(session(&app, &name, grants, active.as_ref()).await?))
+    let Caller {
+        name,
+        grants,
+        session: active,
+        ..
+    } = caller;
+    Ok(axum::Json(
+        session(&app, &name, grants, active.as_ref()).await?,
+    ))
 }
 
 /// Signs out.
@@ -108,8 +121,13 @@ pub(super) async fn logout(
         via: AuthMethod::Session,
         known_device: true,
     };
-    attempt.commit(&app, Txn::new().delete(sessions::key(&active.token))).await?;
-    Ok((StatusCode::NO_CONTENT, with_cookies(&[sessions::cookie("")])))
+    attempt
+        .commit(&app, Txn::new().delete(sessions::key(&active.token)))
+        .await?;
+    Ok((
+        StatusCode::NO_CONTENT,
+        with_cookies(&[sessions::cookie("")]),
+    ))
 }
 
 /// Changes the caller's password, ends all other sessions and issues a new cookie.
@@ -128,19 +146,36 @@ pub(super) async fn change_password(
         via: AuthMethod::Password,
         known_device: true,
     };
-    let weak = |reason: password::PasswordError| ApiError::new(Code::PasswordWeak, reason.to_string());
+    let weak =
+        |reason: password::PasswordError| ApiError::new(Code::PasswordWeak, reason.to_string());
     if request.old == request.new {
         return Err(weak(password::PasswordError::Same));
     }
     password::validate(&attempt.name, &request.new).map_err(weak)?;
     let permit = app.hasher.acquire().await?;
-    let Stored { value: user, revision } = attempt.check(&app, &permit, request.old).await?;
+    let Stored {
+        value: user,
+        revision,
+    } = attempt.check(&app, &permit, request.old).await?;
     let password = permit.hash(request.new).await?;
-    let user = User { password, must_change: false, activated: true, generation: Uuid::new_v4(), ..user };
+    let user = User {
+        password,
+        must_change: false,
+        activated: true,
+        generation: Uuid::new_v4(),
+        ..user
+    };
     let key = users::key(&attempt.name);
-    let txn = Txn::new().check(&*key, revision).put(key, codec::encode(&user)?);
-    let txn = txn.delete(sessions::key(&active.token)).delete(users::failures_key(&attempt.name, true));
-    let user = Stored { value: user, revision };
+    let txn = Txn::new()
+        .check(&*key, revision)
+        .put(key, codec::encode(&user)?);
+    let txn = txn
+        .delete(sessions::key(&active.token))
+        .delete(users::failures_key(&attempt.name, true));
+    let user = Stored {
+        value: user,
+        revision,
+    };
     let store = app.audit_log.store();
     let (txn, active) = sessions::create(store, txn, &attempt.name, user, Timestamp::now()).await?;
     attempt.commit(&app, txn).await?;
@@ -167,29 +202,57 @@ impl Attempt {
     ) -> ApiResult<Stored<User>> {
         let store = app.audit_log.store();
         let is_name = check_name(&self.name).is_ok();
-        let failures =
-            if is_name { Some(users::failures(store, &self.name, self.known_device).await?) } else { None };
-        self.check_lockout(app, failures.as_ref().map(|failures| failures.value)).await?;
-        let user = if is_name { users::get(store, &self.name).await? } else { None };
+        let failures = if is_name {
+            Some(users::failures(store, &self.name, self.known_device).await?)
+        } else {
+            None
+        };
+        self.check_lockout(app, failures.as_ref().map(|failures| failures.value))
+            .await?;
+        let user = if is_name {
+            users::get(store, &self.name).await?
+        } else {
+            None
+        };
         // Service accounts and OIDC users may have no password.
-        let hash = user.as_ref().map(|user| &user.value.password).filter(|hash| !hash.is_empty()).cloned();
+        let hash = user
+            .as_ref()
+            .map(|user| &user.value.password)
+            .filter(|hash| !hash.is_empty())
+            .cloned();
         let matches = permit.verify(password, hash).await?;
         if let Some(user) = user.filter(|user| matches && !user.value.disabled) {
             return Ok(user);
         }
         self.fail(app, failures, Code::InvalidCredentials).await?;
-        Err(ApiError::new(Code::InvalidCredentials, "check the user name and password"))
+        Err(ApiError::new(
+            Code::InvalidCredentials,
+            "check the user name and password",
+        ))
     }
 
     /// Fails if the user name is locked out, or if the address is throttled and the device is unknown.
-    pub(super) async fn check_lockout(&self, app: &App, failures: Option<LoginFailures>) -> ApiResult<()> {
+    pub(super) async fn check_lockout(
+        &self,
+        app: &App,
+        failures: Option<LoginFailures>,
+    ) -> ApiResult<()> {
         let now = Timestamp::now();
         let locked = failures.and_then(|failures| failures.locked_until(now));
-        let throttled = app.limits.login_retry_after(self.from, now).filter(|_| !self.known_device);
-        let Some(wait) = locked.map(|until| until.duration_since(now)).max(throttled) else { return Ok(()) };
+        let throttled = app
+            .limits
+            .login_retry_after(self.from, now)
+            .filter(|_| !self.known_device);
+        let Some(wait) = locked.map(|until| until.duration_since(now)).max(throttled) else {
+            return Ok(());
+        };
         self.deny(app, Txn::new(), Code::SessionLocked).await?;
         let seconds = u32::try_from(wait.as_secs() + 1).unwrap_or(u32::MAX);
-        Err(ApiError::retry_after(seconds, Code::SessionLocked, format!("try again in {seconds} s")))
+        Err(ApiError::retry_after(
+            seconds,
+            Code::SessionLocked,
+            format!("try again in {seconds} s"),
+        ))
     }
 
     /// Returns the transaction that consumes a second-factor code. Call it only after [`Self::check`], so
@@ -201,7 +264,10 @@ impl Attempt {
             // Not counted as a failure, but audited: it may indicate a stolen password.
             CodeCheck::Missing => {
                 self.deny(app, Txn::new(), Code::CodeRequired).await?;
-                Err(ApiError::new(Code::CodeRequired, "send a TOTP or recovery code as `code`"))
+                Err(ApiError::new(
+                    Code::CodeRequired,
+                    "send a TOTP or recovery code as `code`",
+                ))
             }
             CodeCheck::Invalid => {
                 let failures = users::failures(store, &self.name, self.known_device).await?;
@@ -229,7 +295,11 @@ impl Attempt {
         if let Some(Stored { value, revision }) = failures {
             let key = users::failures_key(&self.name, self.known_device);
             let lease = app.audit_log.store().grant(FAILURE_RETENTION).await?;
-            txn = txn.check(&*key, revision).put_leased(key, codec::encode(&value.with_failure(now))?, lease);
+            txn = txn.check(&*key, revision).put_leased(
+                key,
+                codec::encode(&value.with_failure(now))?,
+                lease,
+            );
         }
         tracing::warn!(user = self.loggable_name(), from = %self.from, %reason, "login failed");
         self.deny(app, txn, reason).await
@@ -257,37 +327,60 @@ impl Attempt {
     }
 
     fn audit_event(&self, result: &str) -> AuditEvent {
-        let event = audit::event(&self.loggable_name(), self.via, self.from, self.action, "session");
-        AuditEvent { result: result.to_owned(), ..event }
+        let event = audit::event(
+            &self.loggable_name(),
+            self.via,
+            self.from,
+            self.action,
+            "session",
+        );
+        AuditEvent {
+            result: result.to_owned(),
+            ..event
+        }
     }
 
     /// Hides invalid user names, which may be mistyped passwords.
     fn loggable_name(&self) -> String {
-        if check_name(&self.name).is_ok() { self.name.clone() } else { "?".to_owned() }
+        if check_name(&self.name).is_ok() {
+            self.name.clone()
+        } else {
+            "?".to_owned()
+        }
     }
 }
 
 fn require_commit(outcome: dujiang_store::Result<TxnOutcome>) -> ApiResult<()> {
     match outcome.map_err(|error| ApiError::of_write(&error))? {
         TxnOutcome::Committed(_) => Ok(()),
-        TxnOutcome::Conflict { .. } => {
-            Err(ApiError::new(Code::RevisionConflict, "a concurrent login changed this user; try again"))
-        }
+        TxnOutcome::Conflict { .. } => Err(ApiError::new(
+            Code::RevisionConflict,
+            "a concurrent login changed this user; try again",
+        )),
     }
 }
 
 pub(super) fn no_session() -> ApiError {
-    ApiError::new(Code::NotFound, "a certificate has no session and no password")
+    ApiError::new(
+        Code::NotFound,
+        "a certificate has no session and no password",
+    )
 }
 
 pub(super) async fn login_response(app: &App, active: &ActiveSession) -> ApiResult<Response> {
     let session = session(app, &active.name, active.grants(), Some(active)).await?;
     let browser = devices::cookie(&app.trust.secret, &active.name, &active.user.value);
-    Ok((with_cookies(&[sessions::cookie(&active.token), browser]), axum::Json(session)).into_response())
+    Ok((
+        with_cookies(&[sessions::cookie(&active.token), browser]),
+        axum::Json(session),
+    )
+        .into_response())
 }
 
 fn with_cookies(cookies: &[String]) -> HeaderMap {
-    let values = cookies.iter().filter_map(|cookie| HeaderValue::from_str(cookie).ok());
+    let values = cookies
+        .iter()
+        .filter_map(|cookie| HeaderValue::from_str(cookie).ok());
     values.map(|value| (header::SET_COOKIE, value)).collect()
 }
 
@@ -299,18 +392,27 @@ async fn session(
 ) -> ApiResult<Session> {
     let (policies, user, grants) = (app.policies.get(), name.to_owned(), roles.clone());
     // Evaluating every action takes tens of milliseconds, which must not block lease renewals.
-    let allowed = tokio::task::spawn_blocking(move || policies.allowed_actions(&user, &grants)).await;
+    let allowed =
+        tokio::task::spawn_blocking(move || policies.allowed_actions(&user, &grants)).await;
     let allowed = allowed.map_err(|error| {
-        ApiError::new(Code::Internal, format!("cannot evaluate the permissions of {name}: {error}"))
+        ApiError::new(
+            Code::Internal,
+            format!("cannot evaluate the permissions of {name}: {error}"),
+        )
     })?;
     let second_factor = active.is_some() && factors::exists(app.audit_log.store(), name).await?;
     Ok(Session {
         user: name.to_owned(),
         roles,
-        csrf: active.map(|active| sessions::csrf(&active.token)).unwrap_or_default(),
+        csrf: active
+            .map(|active| sessions::csrf(&active.token))
+            .unwrap_or_default(),
         expires_at: active.map(|active| active.session.expires_at),
         must_change_password: active.is_some_and(|active| active.user.value.must_change),
         second_factor,
-        allowed_actions: allowed.into_iter().map(|action| action.to_string()).collect(),
+        allowed_actions: allowed
+            .into_iter()
+            .map(|action| action.to_string())
+            .collect(),
     })
 }

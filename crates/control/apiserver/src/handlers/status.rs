@@ -36,7 +36,10 @@ pub(super) async fn healthz() -> &'static str {
 pub(super) async fn readyz(State(app): State<App>) -> ApiResult<&'static str> {
     match tokio::time::timeout(READY_TIME_MAX, app.store().get(READY_KEY)).await {
         Ok(response) => response.map(|_| "ready\n").map_err(ApiError::from),
-        Err(_) => Err(ApiError::new(Code::StoreUnavailable, "the store did not respond within 1 s")),
+        Err(_) => Err(ApiError::new(
+            Code::StoreUnavailable,
+            "the store did not respond within 1 s",
+        )),
     }
 }
 
@@ -59,11 +62,16 @@ pub(super) async fn status(
     if !query.last && !app.leader.is_store_reachable() {
         return Err(store_unreachable());
     }
-    Ok(axum::Json(status_for(&app, &visibility(&app, &caller).await)))
+    Ok(axum::Json(status_for(
+        &app,
+        &visibility(&app, &caller).await,
+    )))
 }
 
 async fn visibility(app: &App, caller: &Caller) -> Visibility {
-    authz::visibility(app, caller, OperationSpec::PLURAL).await.unwrap_or(Visibility::Scopes(Vec::new()))
+    authz::visibility(app, caller, OperationSpec::PLURAL)
+        .await
+        .unwrap_or(Visibility::Scopes(Vec::new()))
 }
 
 fn status_for(app: &App, visibility: &Visibility) -> Status {
@@ -91,7 +99,9 @@ pub(super) async fn watch_status(
             if visibility == Visibility::All {
                 sender.send(encode("status", None, &text)).await?;
             } else {
-                sender.send_json("status", None, &status_for(&server, &visibility)).await?;
+                sender
+                    .send_json("status", None, &status_for(&server, &visibility))
+                    .await?;
             }
         }
     })

@@ -28,6 +28,10 @@ pub(super) async fn compact(State(app): State<App>, _: Operator) -> ApiResult<St
     store.reclaim().await?;
     store_size::measure(&app).await?;
     let after = store.size().await?;
-    tracing::warn!(before_bytes = before.bytes, after_bytes = after.bytes, "store compacted");
+    tracing::warn!(
+        before_bytes = before.bytes,
+        after_bytes = after.bytes,
+        "store compacted"
+    );
     Ok(StatusCode::NO_CONTENT)
 }

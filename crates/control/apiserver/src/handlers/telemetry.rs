@@ -136,7 +136,10 @@ pub(super) async fn silence(
     if let Some(error) = silence.validate(Timestamp::now()) {
         return Err(ApiError::invalid(error));
     }
-    let silence = serde_json::to_vec(&Silence { created_by: name, ..silence });
+    let silence = serde_json::to_vec(&Silence {
+        created_by: name,
+        ..silence
+    });
     let body = Body::from(silence.map_err(ApiError::internal)?);
     proxy::to_collector(&app, Request::from_parts(parts, body)).await
 }

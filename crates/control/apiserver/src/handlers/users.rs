@@ -33,7 +33,14 @@ pub(super) async fn list(State(app): State<App>) -> ApiResult<axum::Json<UserLis
     let listing = app.store().list(users::PREFIX).await?;
     let mut items = Vec::new();
     for entry in &listing.entries {
-        items.push(to_response(&app, &entry.key[users::PREFIX.len()..], codec::decode(entry)?).await?);
+        items.push(
+            to_response(
+                &app,
+                &entry.key[users::PREFIX.len()..],
+                codec::decode(entry)?,
+            )
+            .await?,
+        );
     }
     Ok(axum::Json(UserList { items }))
 }
@@ -41,8 +48,13 @@ pub(super) async fn list(State(app): State<App>) -> ApiResult<axum::Json<UserLis
 /// Reads a user.
 #[utoipa::path(get, path = "/v1/users/{name}", tag = "users", params(("name" = String, Path,)),
     responses((status = 200, body = User)))]
-pub(super) async fn get(State(app): State<App>, Path(name): Path<String>) -> ApiResult<axum::Json<User>> {
-    Ok(axum::Json(to_response(&app, &name, require_user(&app, &name).await?).await?))
+pub(super) async fn get(
+    State(app): State<App>,
+    Path(name): Path<String>,
+) -> ApiResult<axum::Json<User>> {
+    Ok(axum::Json(
+        to_response(&app, &name, require_user(&app, &name).await?).await?,
+    ))
 }
 
 /// Creates a user with a one-time password, or updates a user.
@@ -56,39 +68,70 @@ pub(super) async fn put(
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
     headers: HeaderMap,
-    Json(UserRequest { display, roles, disabled, service }): Json<UserRequest>,
+    Json(UserRequest {
+        display,
+        roles,
+        disabled,
+        service,
+    }): Json<UserRequest>,
 ) -> ApiResult<Response> {
     check_name(&name).map_err(|error| ApiError::invalid(format!("name: {error}")))?;
     if name == RESERVED_NAME {
-        return Err(ApiError::invalid(format!("name: {RESERVED_NAME} is reserved for the platform")));
+        return Err(ApiError::invalid(format!(
+            "name: {RESERVED_NAME} is reserved for the platform"
+        )));
     }
     if display.chars().count() > DISPLAY_LEN_MAX {
-        return Err(ApiError::invalid(format!("display: at most {DISPLAY_LEN_MAX} characters")));
+        return Err(ApiError::invalid(format!(
+            "display: at most {DISPLAY_LEN_MAX} characters"
+        )));
     }
     if roles.is_empty() {
-        return Err(ApiError::invalid("roles: must not be empty; use `disabled` to block a user"));
+        return Err(ApiError::invalid(
+            "roles: must not be empty; use `disabled` to block a user",
+        ));
     }
     if service && roles.iter().any(|grant| grant.role == Role::Approver) {
-        return Err(ApiError::invalid("roles: a service account cannot be an approver"));
+        return Err(ApiError::invalid(
+            "roles: a service account cannot be an approver",
+        ));
     }
     let precondition = Precondition::of(&headers)?;
     let _lock = app.write_lock.lock().await;
     let old = users::get(&**app.store(), &name).await?;
     if let Err(conflict) = precondition.check(old.as_ref().map(|old| old.revision)) {
         let is_changed = old.is_some() && conflict.0.code == Code::RevisionConflict;
-        return Err(if is_changed { conflict_error(&app, &name).await? } else { conflict });
+        return Err(if is_changed {
+            conflict_error(&app, &name).await?
+        } else {
+            conflict
+        });
     }
     if old.as_ref().is_some_and(|old| old.value.service != service) {
-        return Err(ApiError::invalid("service: is immutable; create another user"));
+        return Err(ApiError::invalid(
+            "service: is immutable; create another user",
+        ));
     }
     // Disabling a user is urgent and needs no approval.
-    let only_disables = |old: &users::User| disabled && old.display == display && old.roles == roles;
+    let only_disables =
+        |old: &users::User| disabled && old.display == display && old.roles == roles;
     let immediate = old.as_ref().is_some_and(|old| only_disables(&old.value));
     let new = old.is_none();
     let was = old.as_ref().map(|old| access_of(&old.value));
     let roles = roles.iter().map(ToString::to_string).collect();
-    let change = UserChange::Set { new, display, roles, disabled, service, was };
-    let status = if new { StatusCode::CREATED } else { StatusCode::OK };
+    let change = UserChange::Set {
+        new,
+        display,
+        roles,
+        disabled,
+        service,
+        was,
+    };
+    let status = if new {
+        StatusCode::CREATED
+    } else {
+        StatusCode::OK
+    };
     apply_or_submit(&app, &caller, name, change, immediate, status).await
 }
 
@@ -102,7 +145,15 @@ pub(super) async fn reset(
     Path(name): Path<String>,
 ) -> ApiResult<Response> {
     let _lock = app.write_lock.lock().await;
-    apply_or_submit(&app, &caller, name, UserChange::Reset, false, StatusCode::OK).await
+    apply_or_submit(
+        &app,
+        &caller,
+        name,
+        UserChange::Reset,
+        false,
+        StatusCode::OK,
+    )
+    .await
 }
 
 /// Deletes a user and ends the user's sessions. Audit entries remain.
@@ -115,7 +166,15 @@ pub(super) async fn delete(
     Path(name): Path<String>,
 ) -> ApiResult<Response> {
     let _lock = app.write_lock.lock().await;
-    apply_or_submit(&app, &caller, name, UserChange::Delete, false, StatusCode::NO_CONTENT).await
+    apply_or_submit(
+        &app,
+        &caller,
+        name,
+        UserChange::Delete,
+        false,
+        StatusCode::NO_CONTENT,
+    )
+    .await
 }
 
 /// Applies a change, or submits it for approval.
@@ -129,7 +188,11 @@ async fn apply_or_submit(
 ) -> ApiResult<Response> {
     if !immediate && approval_required(app, &caller.name).await? {
         let submitted = operations::submit(app, caller, &ChangeUser { user: name, change }).await?;
-        return Ok((StatusCode::ACCEPTED, axum::Json(submitted.commit(app).await?)).into_response());
+        return Ok((
+            StatusCode::ACCEPTED,
+            axum::Json(submitted.commit(app).await?),
+        )
+            .into_response());
     }
     let planned = plan(app, &name, &change, None).await?;
     app.commit(planned.txn).await?;
@@ -137,15 +200,39 @@ async fn apply_or_submit(
         return Ok(status.into_response());
     }
     let user = to_response(app, &name, require_user(app, &name).await?).await?;
-    Ok((status, axum::Json(User { one_time_password: planned.password, ..user })).into_response())
+    Ok((
+        status,
+        axum::Json(User {
+            one_time_password: planned.password,
+            ..user
+        }),
+    )
+        .into_response())
 }
 
 async fn to_response(app: &App, name: &str, user: Stored<users::User>) -> ApiResult<User> {
     let (store, now) = (&**app.store(), Timestamp::now());
-    let unknown_device = users::failures(store, name, false).await?.value.locked_until(now);
-    let known_device = users::failures(store, name, true).await?.value.locked_until(now);
-    let Stored { value: user, revision } = user;
-    let users::User { display, roles, disabled, service, must_change, created_at, .. } = user;
+    let unknown_device = users::failures(store, name, false)
+        .await?
+        .value
+        .locked_until(now);
+    let known_device = users::failures(store, name, true)
+        .await?
+        .value
+        .locked_until(now);
+    let Stored {
+        value: user,
+        revision,
+    } = user;
+    let users::User {
+        display,
+        roles,
+        disabled,
+        service,
+        must_change,
+        created_at,
+        ..
+    } = user;
     Ok(User {
         name: name.to_owned(),
         revision,

@@ -48,17 +48,35 @@ pub(super) async fn watch(
 ) -> ApiResult<Response> {
     let kinds = authorized_kinds(&app, &caller, query.kinds.as_deref()).await?;
     let selector = parse_selector(query.selector.as_deref())?;
-    let mut filter = Filter { app: app.clone(), kinds, selector, sent: BTreeMap::new() };
+    let mut filter = Filter {
+        app: app.clone(),
+        kinds,
+        selector,
+        sent: BTreeMap::new(),
+    };
+    let last_event_id = headers
+        .get("last-event-id")
+        .map(|id| id.to_str().unwrap_or_default().parse())
+        .transpose();
     let last_event_id =
-        headers.get("last-event-id").map(|id| id.to_str().unwrap_or_default().parse()).transpose();
-    let last_event_id = last_event_id.map_err(|_| ApiError::invalid("Last-Event-ID: is not a revision"))?;
+        last_event_id.map_err(|_| ApiError::invalid("Last-Event-ID: is not a revision"))?;
     let (snapshot, mut watch) = match query.from.or(last_event_id) {
-        Some(from) => (None, app.store().watch("", Revision(from.saturating_sub(1))).await?),
-        None => filter.snapshot(&**app.store()).await.map(|(snapshot, watch)| (Some(snapshot), watch))?,
+        Some(from) => (
+            None,
+            app.store()
+                .watch("", Revision(from.saturating_sub(1)))
+                .await?,
+        ),
+        None => filter
+            .snapshot(&**app.store())
+            .await
+            .map(|(snapshot, watch)| (Some(snapshot), watch))?,
     };
     respond(&app, &caller, disconnect, |sender| async move {
         if let Some(snapshot) = snapshot {
-            sender.send_json("snapshot", Some(snapshot.revision), &snapshot).await?;
+            sender
+                .send_json("snapshot", Some(snapshot.revision), &snapshot)
+                .await?;
         }
         loop {
             let batch = tokio::select! {
@@ -67,7 +85,11 @@ pub(super) async fn watch(
             };
             let batch = match batch {
                 Ok(batch) => batch,
-                Err(error) => return sender.send_json("problem", None, &ApiError::from(error).0).await,
+                Err(error) => {
+                    return sender
+                        .send_json("problem", None, &ApiError::from(error).0)
+                        .await;
+                }
             };
             for event in &batch.events {
                 filter.forward(&sender, event, batch.revision).await?;
@@ -84,14 +106,21 @@ async fn authorized_kinds(
 ) -> ApiResult<BTreeMap<String, (String, Visibility)>> {
     let plurals: BTreeSet<&str> = match requested {
         Some(list) => list.split(',').collect(),
-        None => app.kinds.iter().map(|kind| kind.info.plural.as_str()).collect(),
+        None => app
+            .kinds
+            .iter()
+            .map(|kind| kind.info.plural.as_str())
+            .collect(),
     };
     let mut kinds = BTreeMap::new();
     for plural in plurals {
-        let kind =
-            app.kind(plural).map_err(|error| ApiError::invalid(format!("kinds: {}", error.0.detail)))?;
+        let kind = app
+            .kind(plural)
+            .map_err(|error| ApiError::invalid(format!("kinds: {}", error.0.detail)))?;
         match authz::visibility(app, caller, plural).await {
-            Ok(visibility) => drop(kinds.insert(plural.to_owned(), (kind.info.kind.clone(), visibility))),
+            Ok(visibility) => {
+                drop(kinds.insert(plural.to_owned(), (kind.info.kind.clone(), visibility)))
+            }
             Err(error) if requested.is_some() => return Err(error),
             Err(_) => {}
         }
@@ -112,14 +141,16 @@ impl Filter {
     /// The kind, its visibility and the name in a key, if the kind is watched.
     fn parse_key<'a>(&'a self, key: &'a str) -> Option<(&'a str, &'a Visibility, &'a str)> {
         let (plural, name) = key.split_once('/')?;
-        self.kinds.get(plural).map(|(kind, visibility)| (kind.as_str(), visibility, name))
+        self.kinds
+            .get(plural)
+            .map(|(kind, visibility)| (kind.as_str(), visibility, name))
     }
 
     /// Returns whether the client gets this resource, and records that.
     fn select(&mut self, key: &str, document: &Document) -> bool {
-        let is_visible = self
-            .parse_key(key)
-            .is_some_and(|(_, visibility, _)| visibility.includes_document(&self.app.kinds, document));
+        let is_visible = self.parse_key(key).is_some_and(|(_, visibility, _)| {
+            visibility.includes_document(&self.app.kinds, document)
+        });
         let is_selected = is_visible && self.selector.matches(&document.metadata.labels);
         if is_visible {
             self.sent.insert(key.to_owned(), is_selected);
@@ -133,15 +164,28 @@ impl Filter {
         let mut entries = BTreeMap::new();
         for plural in self.kinds.keys() {
             let listing = store.list(&format!("{plural}/")).await?;
-            entries.extend(listing.entries.into_iter().map(|entry| (entry.key.clone(), entry)));
+            entries.extend(
+                listing
+                    .entries
+                    .into_iter()
+                    .map(|entry| (entry.key.clone(), entry)),
+            );
         }
         // The listings are not simultaneous. Replaying up to the newest entry ensures that no later event is older than the snapshot.
-        let newest = entries.values().map(|entry| entry.revision).max().unwrap_or_default();
+        let newest = entries
+            .values()
+            .map(|entry| entry.revision)
+            .max()
+            .unwrap_or_default();
         let mut watch = store.watch("", revision).await?;
         while revision < newest {
             let batch = watch.next().await?;
             revision = batch.revision;
-            for event in batch.events.into_iter().filter(|event| self.parse_key(event.key()).is_some()) {
+            for event in batch
+                .events
+                .into_iter()
+                .filter(|event| self.parse_key(event.key()).is_some())
+            {
                 match event {
                     Event::Put(entry) => entries.insert(entry.key.clone(), entry),
                     Event::Delete { key } => entries.remove(&key),
@@ -152,24 +196,50 @@ impl Filter {
         for (key, entry) in entries {
             items.extend(decode(&entry).filter(|document| self.select(&key, document)));
         }
-        Ok((ResourceList { revision, items, next: None }, watch))
+        Ok((
+            ResourceList {
+                revision,
+                items,
+                next: None,
+            },
+            watch,
+        ))
     }
 
     /// Sends a store event. A resource that stops matching the selector is sent as deleted.
-    async fn forward(&mut self, sender: &Sender, event: &Event, revision: Revision) -> Result<(), Closed> {
-        let Some((kind, visibility, name)) = self.parse_key(event.key()) else { return Ok(()) };
+    async fn forward(
+        &mut self,
+        sender: &Sender,
+        event: &Event,
+        revision: Revision,
+    ) -> Result<(), Closed> {
+        let Some((kind, visibility, name)) = self.parse_key(event.key()) else {
+            return Ok(());
+        };
         let (kind, name) = (kind.to_owned(), name.to_owned());
         let may_have = visibility.includes_key(&self.app.kinds, event.key());
         let mut was_visible = self.sent.remove(event.key()).unwrap_or(may_have);
         if let Event::Put(entry) = event {
-            let Some(document) = decode(entry) else { return Ok(()) };
+            let Some(document) = decode(entry) else {
+                return Ok(());
+            };
             if self.select(&entry.key, &document) {
                 return sender.send_json("put", Some(revision), &document).await;
             }
             was_visible &= entry.created < revision;
         }
         if was_visible {
-            sender.send_json("delete", Some(revision), &Deleted { kind, name, revision }).await?;
+            sender
+                .send_json(
+                    "delete",
+                    Some(revision),
+                    &Deleted {
+                        kind,
+                        name,
+                        revision,
+                    },
+                )
+                .await?;
         }
         Ok(())
     }
@@ -177,5 +247,7 @@ impl Filter {
 
 /// Skips a corrupt record, which must not break the watch of all others.
 fn decode(entry: &Entry) -> Option<Document> {
-    codec::document(entry).inspect_err(|error| tracing::error!(%error, "omitting a record from a watch")).ok()
+    codec::document(entry)
+        .inspect_err(|error| tracing::error!(%error, "omitting a record from a watch"))
+        .ok()
 }

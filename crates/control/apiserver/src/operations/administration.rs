@@ -47,9 +47,19 @@ impl Workflow for ChangeUserWorkflow {
         Ok(Admission::new(plan.summary).approval(APPROVAL_TTL))
     }
 
-    async fn run(ctx: &mut Context, params: &ChangeUser, (): (), _: &mut Operation) -> ApiResult<Progress> {
-        let plan =
-            user_changes::plan(&ctx.app, &params.user, &params.change, ctx.password_share.as_deref()).await?;
+    async fn run(
+        ctx: &mut Context,
+        params: &ChangeUser,
+        (): (),
+        _: &mut Operation,
+    ) -> ApiResult<Progress> {
+        let plan = user_changes::plan(
+            &ctx.app,
+            &params.user,
+            &params.change,
+            ctx.password_share.as_deref(),
+        )
+        .await?;
         (ctx.txn, ctx.password_share) = (plan.txn, plan.password);
         Ok(Progress::Done)
     }
@@ -63,16 +73,25 @@ async fn readmit(
     name: &str,
     apply: Option<&Apply>,
 ) -> ApiResult<Txn> {
-    let (caller, input) =
-        (Caller::requester(&operation.spec.requested_by), apply.map(|apply| &apply.document));
+    let (caller, input) = (
+        Caller::requester(&operation.spec.requested_by),
+        apply.map(|apply| &apply.document),
+    );
     let mut request = AdmissionRequest::load(app, &caller, app.kind(plural)?, name, input).await?;
     if apply.is_some_and(|apply| apply.base != request.base()) {
-        let detail =
-            format!("{plural}/{name} has changed since the request; reject it and request the change again");
+        let detail = format!(
+            "{plural}/{name} has changed since the request; reject it and request the change again"
+        );
         return Err(ApiError::new(Code::Rejected, detail));
     }
-    (request.approved, request.approver) =
-        (true, operation.status.approval.as_ref().and_then(|it| it.by.clone()));
+    (request.approved, request.approver) = (
+        true,
+        operation
+            .status
+            .approval
+            .as_ref()
+            .and_then(|it| it.by.clone()),
+    );
     admission::admit(app, &mut request).await?;
     Ok(request.into_txn()?.1)
 }
@@ -89,8 +108,15 @@ impl Workflow for ApplyWorkflow {
     const EVIDENCE: bool = false;
 
     async fn admit(_: &mut Context, _: &Caller, params: &Apply) -> ApiResult<Admission> {
-        let verb = if params.base.is_some() { "update" } else { "create" };
-        Ok(Admission::new(format!("{verb} {}/{}", params.kind, params.object)).approval(APPROVAL_TTL))
+        let verb = if params.base.is_some() {
+            "update"
+        } else {
+            "create"
+        };
+        Ok(
+            Admission::new(format!("{verb} {}/{}", params.kind, params.object))
+                .approval(APPROVAL_TTL),
+        )
     }
 
     async fn run(
@@ -99,7 +125,14 @@ impl Workflow for ApplyWorkflow {
         (): (),
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        ctx.txn = readmit(&ctx.app, operation, &params.kind, &params.object, Some(params)).await?;
+        ctx.txn = readmit(
+            &ctx.app,
+            operation,
+            &params.kind,
+            &params.object,
+            Some(params),
+        )
+        .await?;
         Ok(Progress::Done)
     }
 }
@@ -116,7 +149,10 @@ impl Workflow for DeleteWorkflow {
     const EVIDENCE: bool = false;
 
     async fn admit(_: &mut Context, _: &Caller, params: &Delete) -> ApiResult<Admission> {
-        Ok(Admission::new(format!("delete {}/{}", params.kind, params.object)).approval(APPROVAL_TTL))
+        Ok(
+            Admission::new(format!("delete {}/{}", params.kind, params.object))
+                .approval(APPROVAL_TTL),
+        )
     }
 
     async fn run(
@@ -142,11 +178,19 @@ impl Workflow for JoinWorkflow {
     const EVIDENCE: bool = false;
 
     async fn admit(_: &mut Context, _: &Caller, params: &Join) -> ApiResult<Admission> {
-        let summary = format!("let the host {} join with the token {}", params.host, params.token);
+        let summary = format!(
+            "let the host {} join with the token {}",
+            params.host, params.token
+        );
         Ok(Admission::new(summary).approval(APPROVAL_TTL))
     }
 
-    async fn run(ctx: &mut Context, params: &Join, (): (), _: &mut Operation) -> ApiResult<Progress> {
+    async fn run(
+        ctx: &mut Context,
+        params: &Join,
+        (): (),
+        _: &mut Operation,
+    ) -> ApiResult<Progress> {
         ctx.txn = join_tokens::approve(&ctx.app, &params.token).await?;
         Ok(Progress::Done)
     }

@@ -59,12 +59,20 @@ async fn create_operation(
     headers: HeaderMap,
     body: UnauthorizedBody,
 ) -> ApiResult<Response> {
-    let decode = |request: &OperationSpec| lookup(&app, &request.kind)?.workflow.decode(&request.params);
-    let request: OperationSpec = body.authorize(&app, |request| Ok(decode(request)?.target.scope())).await?;
+    let decode = |request: &OperationSpec| {
+        lookup(&app, &request.kind)?
+            .workflow
+            .decode(&request.params)
+    };
+    let request: OperationSpec = body
+        .authorize(&app, |request| Ok(decode(request)?.target.scope()))
+        .await?;
     let spec = decode(&request)?.by(&requester);
     if lookup(&app, &spec.kind)?.action.is_none() {
-        let detail =
-            format!("only the server starts {} operations; GET /v1/workflows lists the others", spec.kind);
+        let detail = format!(
+            "only the server starts {} operations; GET /v1/workflows lists the others",
+            spec.kind
+        );
         return Err(ApiError::new(Code::Rejected, detail));
     }
     let key = idempotency_key(&headers)?;
@@ -92,17 +100,30 @@ async fn create_operation(
         .metadata
         .labels
         .extend(key.map(|key| (HEADER_IDEMPOTENCY_KEY.to_owned(), key)));
-    let response = if query.dry_run { submitted.response } else { submitted.commit(&app).await? };
+    let response = if query.dry_run {
+        submitted.response
+    } else {
+        submitted.commit(&app).await?
+    };
     Ok(created(&response.operation))
 }
 
 fn created(operation: &Operation) -> Response {
     let awaiting = operation.status.state == OperationState::Awaiting;
-    resource_response(if awaiting { StatusCode::ACCEPTED } else { StatusCode::CREATED }, operation)
+    resource_response(
+        if awaiting {
+            StatusCode::ACCEPTED
+        } else {
+            StatusCode::CREATED
+        },
+        operation,
+    )
 }
 
 fn idempotency_key(headers: &HeaderMap) -> ApiResult<Option<String>> {
-    let Some(value) = headers.get(HEADER_IDEMPOTENCY_KEY) else { return Ok(None) };
+    let Some(value) = headers.get(HEADER_IDEMPOTENCY_KEY) else {
+        return Ok(None);
+    };
     match value.to_str() {
         Ok(key) if (1..=IDEMPOTENCY_KEY_LEN_MAX).contains(&key.len()) => Ok(Some(key.to_owned())),
         _ => Err(ApiError::invalid(format!(
@@ -121,7 +142,9 @@ async fn approve(
     Path(name): Path<String>,
 ) -> ApiResult<axum::Json<OperationResponse>> {
     let _lock = app.write_lock.lock().await;
-    submission::approve(&app, &caller, app.require::<OperationSpec>(&name).await?).await.map(axum::Json)
+    submission::approve(&app, &caller, app.require::<OperationSpec>(&name).await?)
+        .await
+        .map(axum::Json)
 }
 
 /// Rejects an operation that awaits approval. Its requester can use this to withdraw it.
@@ -132,7 +155,10 @@ async fn reject(
     Operator(by): Operator,
     Path(name): Path<String>,
 ) -> ApiResult<Response> {
-    update(&app, &name, |operation| Ok(dujiang_workflow::reject(operation, &by, Timestamp::now())?)).await
+    update(&app, &name, |operation| {
+        Ok(dujiang_workflow::reject(operation, &by, Timestamp::now())?)
+    })
+    .await
 }
 
 /// Cancels an operation and undoes its steps.
@@ -143,7 +169,10 @@ async fn cancel(
     Operator(by): Operator,
     Path(name): Path<String>,
 ) -> ApiResult<Response> {
-    update(&app, &name, |operation| interrupt(&app, operation, &by, dujiang_workflow::cancel)).await
+    update(&app, &name, |operation| {
+        interrupt(&app, operation, &by, dujiang_workflow::cancel)
+    })
+    .await
 }
 
 /// Pauses an operation after the current attempt at its step.
@@ -154,7 +183,10 @@ async fn pause(
     Operator(by): Operator,
     Path(name): Path<String>,
 ) -> ApiResult<Response> {
-    update(&app, &name, |operation| interrupt(&app, operation, &by, dujiang_workflow::pause)).await
+    update(&app, &name, |operation| {
+        interrupt(&app, operation, &by, dujiang_workflow::pause)
+    })
+    .await
 }
 
 /// Resumes a paused operation.
@@ -165,7 +197,10 @@ async fn resume(
     Operator(by): Operator,
     Path(name): Path<String>,
 ) -> ApiResult<Response> {
-    update(&app, &name, |operation| interrupt(&app, operation, &by, dujiang_workflow::resume)).await
+    update(&app, &name, |operation| {
+        interrupt(&app, operation, &by, dujiang_workflow::resume)
+    })
+    .await
 }
 
 /// Reports the progress of a remotely driven operation, such as a drill. Requires an operator certificate.
@@ -178,19 +213,36 @@ async fn update_status(
     Path(name): Path<String>,
     Json(status): Json<OperationStatus>,
 ) -> ApiResult<Response> {
-    if matches!(status.state, OperationState::Awaiting | OperationState::Pending) {
-        return Err(ApiError::invalid("state: must be running, succeeded or failed"));
+    if matches!(
+        status.state,
+        OperationState::Awaiting | OperationState::Pending
+    ) {
+        return Err(ApiError::invalid(
+            "state: must be running, succeeded or failed",
+        ));
     }
-    if status.events.iter().any(|event| event.name.len() + event.reason.len() > EVENT_BYTES_MAX) {
-        return Err(ApiError::invalid(format!("events: an event exceeds {EVENT_BYTES_MAX} bytes")));
+    if status
+        .events
+        .iter()
+        .any(|event| event.name.len() + event.reason.len() > EVENT_BYTES_MAX)
+    {
+        return Err(ApiError::invalid(format!(
+            "events: an event exceeds {EVENT_BYTES_MAX} bytes"
+        )));
     }
     update(&app, &name, |operation| {
         if lookup(&app, &operation.spec.kind)?.execution != Execution::Remote {
-            return Err(ApiError::new(Code::Rejected, format!("{name} is run by the server")));
+            return Err(ApiError::new(
+                Code::Rejected,
+                format!("{name} is run by the server"),
+            ));
         }
         dujiang_workflow::merge(operation, status, Timestamp::now())?;
         if operation.status.events.len() > EVENTS_MAX && !operation.status.state.is_finished() {
-            return Err(ApiError::new(Code::Rejected, format!("{name} has more than {EVENTS_MAX} events")));
+            return Err(ApiError::new(
+                Code::Rejected,
+                format!("{name} has more than {EVENTS_MAX} events"),
+            ));
         }
         Ok(())
     })
@@ -206,7 +258,10 @@ fn interrupt(
     transition: fn(&mut Operation, &str, Timestamp) -> Result<(), Rejection>,
 ) -> ApiResult<()> {
     if !lookup(app, &operation.spec.kind).is_ok_and(|entry| entry.action.is_some()) {
-        let detail = format!("{} operations cannot be paused or cancelled", operation.spec.kind);
+        let detail = format!(
+            "{} operations cannot be paused or cancelled",
+            operation.spec.kind
+        );
         return Err(ApiError::new(Code::Rejected, detail));
     }
     Ok(transition(operation, by, Timestamp::now())?)

@@ -34,7 +34,14 @@ impl ServerDriver {
     /// The driver and the steps for an operation type.
     pub fn new(app: &App, kind: &str) -> ApiResult<(Self, Vec<Step<usize>>)> {
         let entry = lookup(app, kind)?;
-        Ok((Self { entry: entry.clone(), ctx: Context::new(app), undoing: false }, entry.steps.clone()))
+        Ok((
+            Self {
+                entry: entry.clone(),
+                ctx: Context::new(app),
+                undoing: false,
+            },
+            entry.steps.clone(),
+        ))
     }
 
     fn reset(&mut self, undoing: bool) {
@@ -50,7 +57,11 @@ impl Driver for ServerDriver {
         Timestamp::now()
     }
 
-    async fn run(&mut self, step: &Step<usize>, operation: &mut Operation) -> Result<Progress, String> {
+    async fn run(
+        &mut self,
+        step: &Step<usize>,
+        operation: &mut Operation,
+    ) -> Result<Progress, String> {
         self.reset(false);
         let before = operation.status.clone();
         let problem = match timeout(
@@ -80,8 +91,13 @@ impl Driver for ServerDriver {
     async fn undo(&mut self, step: &Step<usize>, operation: &mut Operation) -> Result<(), String> {
         self.reset(true);
         self.ctx.operation_uid.clone_from(&operation.metadata.uid);
-        self.ctx.operation_result.clone_from(&operation.status.result);
-        let attempt = self.entry.workflow.undo(&mut self.ctx, step.id, &operation.spec.params);
+        self.ctx
+            .operation_result
+            .clone_from(&operation.status.result);
+        let attempt = self
+            .entry
+            .workflow
+            .undo(&mut self.ctx, step.id, &operation.spec.params);
         timeout(ATTEMPT_TIMEOUT, attempt)
             .await
             .map_err(|error| error.to_string())?
@@ -93,7 +109,10 @@ impl Driver for ServerDriver {
             // Discard the writes of the aborted step.
             self.reset(false);
         }
-        self.ctx.commit(operation).await.map_err(|error| error.0.detail)
+        self.ctx
+            .commit(operation)
+            .await
+            .map_err(|error| error.0.detail)
     }
 }
 
@@ -123,7 +142,9 @@ async fn reconcile_all(app: &App) {
 }
 
 async fn reconcile(app: App, mut operation: Operation) {
-    let Ok((mut driver, steps)) = ServerDriver::new(&app, &operation.spec.kind) else { return };
+    let Ok((mut driver, steps)) = ServerDriver::new(&app, &operation.spec.kind) else {
+        return;
+    };
     let result = if dujiang_workflow::expire(&mut operation.status, Timestamp::now()) {
         driver.save(&mut operation).await
     } else if driver.entry.execution == Execution::Remote {
@@ -132,11 +153,19 @@ async fn reconcile(app: App, mut operation: Operation) {
         dujiang_workflow::drive(&steps, &mut driver, &mut operation).await
     };
     if let Err(error) = result {
-        tracing::warn!(operation = operation.name(), error, "operation did not advance");
+        tracing::warn!(
+            operation = operation.name(),
+            error,
+            "operation did not advance"
+        );
     }
     drop(driver);
     // Wait for the cache to catch up, or the next task would repeat a completed step.
-    let _ = app.cache.subscribe().wait_for(|cache| cache.revision >= operation.metadata.revision).await;
+    let _ = app
+        .cache
+        .subscribe()
+        .wait_for(|cache| cache.revision >= operation.metadata.revision)
+        .await;
 }
 
 async fn prune_periodically(app: &App) {
@@ -155,7 +184,10 @@ async fn prune_periodically(app: &App) {
 async fn prune(app: &App) -> ApiResult<()> {
     for operation in surplus(submission::list(app).await?, FINISHED_MAX) {
         // Finished operations never change, so a conflict means that it is already deleted.
-        let _ = app.store().delete_if(&operation.key(), operation.metadata.revision).await?;
+        let _ = app
+            .store()
+            .delete_if(&operation.key(), operation.metadata.revision)
+            .await?;
     }
     Ok(())
 }
@@ -178,15 +210,29 @@ mod tests {
 
     #[test]
     fn prunes_only_oldest_finished() {
-        let spec = OperationSpec::new(&Drain { dc: DcId::new("a").unwrap() });
-        let all = [(5, Succeeded), (1, Running), (2, Pending), (3, Failed), (4, Succeeded)].map(
-            |(revision, state)| {
-                let status = OperationStatus { state, ..OperationStatus::default() };
-                Operation::new("op", spec.clone(), status).with_revision(Revision(revision))
-            },
-        );
-        let revisions =
-            |keep| surplus(all.to_vec(), keep).iter().map(|o| o.metadata.revision.0).collect::<Vec<_>>();
+        let spec = OperationSpec::new(&Drain {
+            dc: DcId::new("a").unwrap(),
+        });
+        let all = [
+            (5, Succeeded),
+            (1, Running),
+            (2, Pending),
+            (3, Failed),
+            (4, Succeeded),
+        ]
+        .map(|(revision, state)| {
+            let status = OperationStatus {
+                state,
+                ..OperationStatus::default()
+            };
+            Operation::new("op", spec.clone(), status).with_revision(Revision(revision))
+        });
+        let revisions = |keep| {
+            surplus(all.to_vec(), keep)
+                .iter()
+                .map(|o| o.metadata.revision.0)
+                .collect::<Vec<_>>()
+        };
         assert_eq!(revisions(3), Vec::<u64>::new());
         assert_eq!(revisions(1), [3, 4]);
         assert_eq!(revisions(0), [3, 4, 5]);

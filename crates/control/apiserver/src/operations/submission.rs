@@ -36,14 +36,24 @@ pub struct Submitted {
 impl Submitted {
     /// Stores the operation. An inline workflow that needs no further approval takes effect in the same transaction.
     pub async fn commit(self, app: &App) -> ApiResult<OperationResponse> {
-        let Self { txn, response: OperationResponse { mut operation, .. }, mut ctx } = self;
+        let Self {
+            txn,
+            response: OperationResponse { mut operation, .. },
+            mut ctx,
+        } = self;
         let entry = lookup(app, &operation.spec.kind)?;
         if operation.status.state == OperationState::Awaiting {
             if let Some(share) = &ctx.password_share {
                 // A leased key is never backed up, and the audit log redacts fields named "secret".
-                let lease = app.store().grant(dujiang_store::limits::LEASE_TTL_MAX).await?;
-                ctx.txn =
-                    ctx.txn.put_leased(share_key(&operation), json!({ "secret": share }).to_string(), lease);
+                let lease = app
+                    .store()
+                    .grant(dujiang_store::limits::LEASE_TTL_MAX)
+                    .await?;
+                ctx.txn = ctx.txn.put_leased(
+                    share_key(&operation),
+                    json!({ "secret": share }).to_string(),
+                    lease,
+                );
             }
         } else if entry.execution == Execution::Inline {
             dujiang_workflow::advance(&entry.steps, &mut operation.status, Timestamp::now());
@@ -54,13 +64,22 @@ impl Submitted {
         ctx.txn.checks.extend(txn.checks);
         ctx.txn.writes.extend(txn.writes);
         ctx.commit(&mut operation).await?;
-        Ok(OperationResponse { operation, password_share: ctx.password_share })
+        Ok(OperationResponse {
+            operation,
+            password_share: ctx.password_share,
+        })
     }
 }
 
 /// Admits an operation for a caller who is already authorized. The write lock must be held until it is committed.
 pub async fn submit<P: Params>(app: &App, caller: &Caller, params: &P) -> ApiResult<Submitted> {
-    admit(app, caller, OperationSpec::new(params).by(&caller.name), list(app).await?).await
+    admit(
+        app,
+        caller,
+        OperationSpec::new(params).by(&caller.name),
+        list(app).await?,
+    )
+    .await
 }
 
 /// Validates a request against its workflow, the `existing` operations and the admission chain.
@@ -73,23 +92,36 @@ pub(super) async fn admit(
     let (mut ctx, now) = (Context::new(app), Timestamp::now());
     existing.retain_mut(is_active);
     ctx.active = existing;
-    let admission = lookup(app, &spec.kind)?.workflow.admit(&mut ctx, caller, &spec.params).await?;
+    let admission = lookup(app, &spec.kind)?
+        .workflow
+        .admit(&mut ctx, caller, &spec.params)
+        .await?;
     if admission.approval_ttl.is_some() {
         require_person(caller)?;
         check_approval_queue(app, &ctx.active, &spec)?;
     }
-    let epoch = spec.unit().and_then(|unit| Some(app.cache().units.get(&unit)?.status.epoch));
+    let epoch = spec
+        .unit()
+        .and_then(|unit| Some(app.cache().units.get(&unit)?.status.epoch));
     let name = generate_name(&spec.kind, &spec.target.name);
     let mut operation =
         dujiang_workflow::request(&name, spec, &admission.summary, admission.approval_ttl, now);
-    (operation.metadata.uid, operation.metadata.created_at) = (Uuid::new_v4().to_string(), Some(now));
+    (operation.metadata.uid, operation.metadata.created_at) =
+        (Uuid::new_v4().to_string(), Some(now));
     let event = &mut operation.status.events[0];
     (event.epoch, event.rules) = (epoch.unwrap_or_default(), admission.rules);
     if let Some(approval) = &mut operation.status.approval {
         approval.data_loss = admission.data_loss;
     }
     crate::admission::admit_created(app, caller, operation.to_document()).await?;
-    Ok(Submitted { txn: Txn::new(), response: OperationResponse { operation, password_share: None }, ctx })
+    Ok(Submitted {
+        txn: Txn::new(),
+        response: OperationResponse {
+            operation,
+            password_share: None,
+        },
+        ctx,
+    })
 }
 
 /// Approves an operation after validating it again, because its preconditions may have changed while it waited.
@@ -102,22 +134,49 @@ pub(super) async fn approve(
     dujiang_workflow::approve(&mut operation, &caller.name, Timestamp::now())?;
     let mut ctx = Context::new(app);
     ctx.active = list(app).await?;
-    ctx.active.retain_mut(|other| other.status.state != OperationState::Awaiting && is_active(other));
-    lookup(app, &operation.spec.kind)?.workflow.admit(&mut ctx, caller, &operation.spec.params).await?;
+    ctx.active
+        .retain_mut(|other| other.status.state != OperationState::Awaiting && is_active(other));
+    lookup(app, &operation.spec.kind)?
+        .workflow
+        .admit(&mut ctx, caller, &operation.spec.params)
+        .await?;
     let key = share_key(&operation);
-    let share =
-        app.store().get(&key).await?.and_then(|entry| serde_json::from_slice::<Value>(&entry.value).ok());
+    let share = app
+        .store()
+        .get(&key)
+        .await?
+        .and_then(|entry| serde_json::from_slice::<Value>(&entry.value).ok());
     ctx.password_share = share.and_then(|share| share["secret"].as_str().map(str::to_owned));
-    let response = OperationResponse { operation, password_share: None };
-    let response = Submitted { txn: Txn::new().delete(key), response, ctx }.commit(app).await?;
-    let (operation, requested_by) = (response.operation.name(), &response.operation.spec.requested_by);
-    tracing::warn!(operation, requested_by, approved_by = caller.name, "operation approved");
+    let response = OperationResponse {
+        operation,
+        password_share: None,
+    };
+    let response = Submitted {
+        txn: Txn::new().delete(key),
+        response,
+        ctx,
+    }
+    .commit(app)
+    .await?;
+    let (operation, requested_by) = (
+        response.operation.name(),
+        &response.operation.spec.requested_by,
+    );
+    tracing::warn!(
+        operation,
+        requested_by,
+        approved_by = caller.name,
+        "operation approved"
+    );
     Ok(response)
 }
 
 /// An operation that a running `parent` starts on behalf of its requester. The parent's authorization and approval cover it.
 pub fn child_operation(parent: &Operation, spec: OperationSpec, summary: &str) -> Operation {
-    admitted(spec.by(&parent.spec.requested_by), &format!("{summary}, as part of {}", parent.name()))
+    admitted(
+        spec.by(&parent.spec.requested_by),
+        &format!("{summary}, as part of {}", parent.name()),
+    )
 }
 
 /// An operation that a controller starts.
@@ -126,9 +185,13 @@ pub fn controller_operation(spec: OperationSpec, summary: &str) -> Operation {
 }
 
 fn admitted(spec: OperationSpec, summary: &str) -> Operation {
-    let (name, now) = (generate_name(&spec.kind, &spec.target.name), Timestamp::now());
+    let (name, now) = (
+        generate_name(&spec.kind, &spec.target.name),
+        Timestamp::now(),
+    );
     let mut operation = dujiang_workflow::request(&name, spec, summary, None, now);
-    (operation.metadata.uid, operation.metadata.created_at) = (Uuid::new_v4().to_string(), Some(now));
+    (operation.metadata.uid, operation.metadata.created_at) =
+        (Uuid::new_v4().to_string(), Some(now));
     operation
 }
 
@@ -146,7 +209,11 @@ pub fn require_person(caller: &Caller) -> ApiResult<()> {
 /// Reads all operations from the store. Corrupt ones are skipped so that they cannot block new requests.
 pub(super) async fn list(app: &App) -> ApiResult<Vec<Operation>> {
     let listing = app.store().list(&OperationSpec::key("")).await?;
-    Ok(listing.entries.iter().filter_map(|entry| resources::decode(entry).ok()).collect())
+    Ok(listing
+        .entries
+        .iter()
+        .filter_map(|entry| resources::decode(entry).ok())
+        .collect())
 }
 
 /// The key of the requester's password share.
@@ -161,25 +228,45 @@ fn is_active(operation: &mut Operation) -> bool {
 
 fn check_approval_queue(app: &App, active: &[Operation], spec: &OperationSpec) -> ApiResult<()> {
     let tenant = |spec: &OperationSpec| {
-        let is_owned = app.kinds.get(&spec.target.kind).is_some_and(|kind| kind.access.is_tenant_owned());
+        let is_owned = app
+            .kinds
+            .get(&spec.target.kind)
+            .is_some_and(|kind| kind.access.is_tenant_owned());
         is_owned.then(|| tenancy::tenant(&spec.target.name).to_owned())
     };
-    let awaiting = || active.iter().filter(|other| other.status.state == OperationState::Awaiting);
-    let detail =
-        match awaiting().find(|other| other.spec.kind == spec.kind && other.spec.params == spec.params) {
-            Some(other) => format!("the identical request {} is already awaiting approval", other.name()),
-            None if awaiting().filter(|other| tenant(&other.spec) == tenant(spec)).count() < AWAITING_MAX => {
-                return Ok(());
-            }
-            None => format!("{AWAITING_MAX} operations are awaiting approval; approve or reject some first"),
-        };
+    let awaiting = || {
+        active
+            .iter()
+            .filter(|other| other.status.state == OperationState::Awaiting)
+    };
+    let detail = match awaiting()
+        .find(|other| other.spec.kind == spec.kind && other.spec.params == spec.params)
+    {
+        Some(other) => format!(
+            "the identical request {} is already awaiting approval",
+            other.name()
+        ),
+        None if awaiting()
+            .filter(|other| tenant(&other.spec) == tenant(spec))
+            .count()
+            < AWAITING_MAX =>
+        {
+            return Ok(());
+        }
+        None => {
+            format!("{AWAITING_MAX} operations are awaiting approval; approve or reject some first")
+        }
+    };
     Err(ApiError::new(Code::Rejected, detail))
 }
 
 /// `TYPE-TARGET-SUFFIX`. The suffix is a millisecond timestamp and 16 random bits, so names sort by time.
 fn generate_name(kind: &str, target: &str) -> String {
     let id = Uuid::now_v7().simple().to_string();
-    let prefix: String = format!("{kind}-{target}").chars().take(NAME_PREFIX_MAX).collect();
+    let prefix: String = format!("{kind}-{target}")
+        .chars()
+        .take(NAME_PREFIX_MAX)
+        .collect();
     format!("{prefix}-{}{}", &id[..12], &id[28..])
 }
 
@@ -189,8 +276,15 @@ mod tests {
 
     #[test]
     fn generates_valid_unique_names() {
-        for unit in ["u".to_owned(), "u".repeat(63), format!("{}-{}", "u".repeat(39), "x".repeat(20))] {
-            let (first, second) = (generate_name("delete", &unit), generate_name("delete", &unit));
+        for unit in [
+            "u".to_owned(),
+            "u".repeat(63),
+            format!("{}-{}", "u".repeat(39), "x".repeat(20)),
+        ] {
+            let (first, second) = (
+                generate_name("delete", &unit),
+                generate_name("delete", &unit),
+            );
             assert_ne!(first, second);
             dujiang_api::OperationId::new(first).unwrap();
         }

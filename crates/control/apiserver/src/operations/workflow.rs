@@ -8,7 +8,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::kind::{collect_schemas, json_schema};
-use dujiang_api::operation::{Operation, OperationSpec, Params, StepInfo, Target, Verdict, WorkflowInfo};
+use dujiang_api::operation::{
+    Operation, OperationSpec, Params, StepInfo, Target, Verdict, WorkflowInfo,
+};
 use dujiang_api::rpo::PotentialDataLoss;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::{UnitId, validation};
@@ -90,13 +92,19 @@ pub struct Admission {
 impl Admission {
     /// Accepts a request without approval.
     pub fn new(summary: impl Into<String>) -> Self {
-        Self { summary: summary.into(), ..Self::default() }
+        Self {
+            summary: summary.into(),
+            ..Self::default()
+        }
     }
 
     /// Requires approval within `ttl`, if given.
     #[must_use]
     pub fn approval(self, ttl: impl Into<Option<Duration>>) -> Self {
-        Self { approval_ttl: ttl.into(), ..self }
+        Self {
+            approval_ttl: ttl.into(),
+            ..self
+        }
     }
 }
 
@@ -151,8 +159,18 @@ impl Context {
 pub(super) trait DynWorkflow: Send + Sync {
     /// Validates and defaults the parameters.
     fn decode(&self, params: &Value) -> ApiResult<OperationSpec>;
-    async fn admit(&self, ctx: &mut Context, caller: &Caller, params: &Value) -> ApiResult<Admission>;
-    async fn run(&self, ctx: &mut Context, step: usize, operation: &mut Operation) -> ApiResult<Progress>;
+    async fn admit(
+        &self,
+        ctx: &mut Context,
+        caller: &Caller,
+        params: &Value,
+    ) -> ApiResult<Admission>;
+    async fn run(
+        &self,
+        ctx: &mut Context,
+        step: usize,
+        operation: &mut Operation,
+    ) -> ApiResult<Progress>;
     async fn undo(&self, ctx: &mut Context, step: usize, params: &Value) -> ApiResult<()>;
 }
 
@@ -166,12 +184,28 @@ impl<W: Workflow> DynWorkflow for PhantomData<W> {
         Ok(OperationSpec::new(&decode::<W>(params)?))
     }
 
-    async fn admit(&self, ctx: &mut Context, caller: &Caller, params: &Value) -> ApiResult<Admission> {
+    async fn admit(
+        &self,
+        ctx: &mut Context,
+        caller: &Caller,
+        params: &Value,
+    ) -> ApiResult<Admission> {
         W::admit(ctx, caller, &decode::<W>(params)?).await
     }
 
-    async fn run(&self, ctx: &mut Context, step: usize, operation: &mut Operation) -> ApiResult<Progress> {
-        W::run(ctx, &decode::<W>(&operation.spec.params)?, W::STEPS[step].id, operation).await
+    async fn run(
+        &self,
+        ctx: &mut Context,
+        step: usize,
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        W::run(
+            ctx,
+            &decode::<W>(&operation.spec.params)?,
+            W::STEPS[step].id,
+            operation,
+        )
+        .await
     }
 
     async fn undo(&self, ctx: &mut Context, step: usize, params: &Value) -> ApiResult<()> {
@@ -213,7 +247,10 @@ impl Workflows {
             schema: || json_schema(&W::Params::name(), collect_schemas::<W::Params>),
         };
         let kind = W::Params::TYPE;
-        assert!(self.0.insert(kind, registration).is_none(), "workflow {kind} is registered twice");
+        assert!(
+            self.0.insert(kind, registration).is_none(),
+            "workflow {kind} is registered twice"
+        );
     }
 
     /// Describes all workflows.
@@ -244,7 +281,10 @@ pub(super) fn lookup<'a>(app: &'a App, kind: &str) -> ApiResult<&'a Registration
     let Workflows(all) = app.extension();
     all.get(kind).ok_or_else(|| {
         let kinds: Vec<&str> = all.keys().copied().collect();
-        ApiError::invalid(format!("type: unknown workflow {kind:?}; expected one of {}", kinds.join(", ")))
+        ApiError::invalid(format!(
+            "type: unknown workflow {kind:?}; expected one of {}",
+            kinds.join(", ")
+        ))
     })
 }
 
@@ -252,5 +292,8 @@ pub(super) fn lookup<'a>(app: &'a App, kind: &str) -> ApiResult<&'a Registration
 pub(crate) fn action_for(app: &App, body: &[u8]) -> Option<(Action, Target)> {
     let request: OperationSpec = serde_json::from_slice(body).ok()?;
     let entry = lookup(app, &request.kind).ok()?;
-    Some((entry.action?, entry.workflow.decode(&request.params).ok()?.target))
+    Some((
+        entry.action?,
+        entry.workflow.decode(&request.params).ok()?.target,
+    ))
 }

@@ -22,12 +22,21 @@ async fn with_gateways() -> (TestServer, Vec<TcpListener>) {
     let server = TestServer::start().await;
     let mut listeners = Vec::new();
     for (name, number) in [("a", 11), ("b", 12), ("c", 13)] {
-        let listener = TcpListener::bind((format!("127.0.{number}.1"), 0)).await.unwrap();
+        let listener = TcpListener::bind((format!("127.0.{number}.1"), 0))
+            .await
+            .unwrap();
         let mut dc_spec = data_center(number);
         dc_spec["spec"]["gateway"]["port"] = listener.local_addr().unwrap().port().into();
         dc_spec["spec"]["gateway"]["plain_http"] = true.into();
-        server.put(&format!("/v1/datacenters/{name}"), &dc_spec).await;
-        server.put(&format!("/v1/hosts/{name}"), &host(name, &format!("127.0.{number}.1"), false)).await;
+        server
+            .put(&format!("/v1/datacenters/{name}"), &dc_spec)
+            .await;
+        server
+            .put(
+                &format!("/v1/hosts/{name}"),
+                &host(name, &format!("127.0.{number}.1"), false),
+            )
+            .await;
         listeners.push(listener);
     }
     let mut shop = application();
@@ -43,15 +52,26 @@ async fn proxies_only_declared_reports() {
     let (server, mut listeners) = with_gateways().await;
     // The first gateway is down.
     drop(listeners.remove(0));
-    let echo = Router::new().fallback(|uri: Uri| async move { Json(json!({"request": uri.to_string()})) });
+    let echo =
+        Router::new().fallback(|uri: Uri| async move { Json(json!({"request": uri.to_string()})) });
     tokio::spawn(axum::serve(listeners.remove(0), echo).into_future());
 
-    let report = server.get("/v1/applications/shop/reports/sales?day=2026-12-17").await;
+    let report = server
+        .get("/v1/applications/shop/reports/sales?day=2026-12-17")
+        .await;
     assert_eq!(report["request"], "/v1/sales?day=2026-12-17");
     let undeclared = server.request(Method::GET, "/v1/applications/shop/reports/sales?all=1");
     assert_eq!(undeclared.send().await.unwrap().status(), 400);
-    for path in ["shop/reports/entries", "shop/reports/..%2Fentries", "other/reports/sales"] {
-        let response = server.request(Method::GET, &format!("/v1/applications/{path}")).send().await.unwrap();
+    for path in [
+        "shop/reports/entries",
+        "shop/reports/..%2Fentries",
+        "other/reports/sales",
+    ] {
+        let response = server
+            .request(Method::GET, &format!("/v1/applications/{path}"))
+            .send()
+            .await
+            .unwrap();
         assert_eq!(problem(response).await.code, Code::NotFound, "{path}");
     }
 }
@@ -70,7 +90,11 @@ async fn coalesces_and_caches_reports() {
         async move {
             // A slow report stays cached for the rest of the test.
             tokio::time::sleep(Duration::from_secs(1)).await;
-            (status, [(CONTENT_TYPE, kind)], json!({"number": number}).to_string())
+            (
+                status,
+                [(CONTENT_TYPE, kind)],
+                json!({"number": number}).to_string(),
+            )
         }
     });
     tokio::spawn(axum::serve(listeners.remove(0), shop).into_future());
@@ -78,8 +102,17 @@ async fn coalesces_and_caches_reports() {
     let send = async || {
         let path = "/v1/applications/shop/reports/sales";
         let response = server.request(Method::GET, path).send().await.unwrap();
-        assert!(response.headers()["age"].to_str().unwrap().parse::<u32>().is_ok());
-        (response.status().as_u16(), response.json::<Value>().await.unwrap()["number"].clone())
+        assert!(
+            response.headers()["age"]
+                .to_str()
+                .unwrap()
+                .parse::<u32>()
+                .is_ok()
+        );
+        (
+            response.status().as_u16(),
+            response.json::<Value>().await.unwrap()["number"].clone(),
+        )
     };
     // Failures are not cached.
     assert_eq!(send().await, (503, json!(0)));

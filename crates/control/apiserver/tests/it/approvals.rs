@@ -14,7 +14,10 @@ use crate::fleet::operation;
 use crate::server::{DEADLINE, TestServer, data_center, problem};
 
 fn approval(operation: &OperationResponse) -> String {
-    format!("/v1/operations/{}/approve", operation.operation.metadata.name)
+    format!(
+        "/v1/operations/{}/approve",
+        operation.operation.metadata.name
+    )
 }
 
 async fn expect_awaiting(response: Response) -> OperationResponse {
@@ -30,7 +33,12 @@ async fn approval_starts_with_first_active_approver() {
     let console = server.open_console().await;
     let admin = signed_in(&server, console, "admin", &["administrator"]).await;
     let put = async |name: &str, body: Value| {
-        admin.request(Method::PUT, &format!("/v1/users/{name}")).json(&body).send().await.unwrap()
+        admin
+            .request(Method::PUT, &format!("/v1/users/{name}"))
+            .json(&body)
+            .send()
+            .await
+            .unwrap()
     };
     let li = put("li", json!({"roles": ["approver"]})).await;
     assert_eq!(li.status(), 201, "there is no approver");
@@ -46,38 +54,76 @@ async fn approval_starts_with_first_active_approver() {
     assert_eq!(approver.set_password(&first, PASSWORD).await.status(), 200);
 
     let requested = expect_awaiting(put("wang", json!({"roles": ["operator"]})).await).await;
-    assert_eq!(server.request(Method::GET, "/v1/users/wang").send().await.unwrap().status(), 404);
+    assert_eq!(
+        server
+            .request(Method::GET, "/v1/users/wang")
+            .send()
+            .await
+            .unwrap()
+            .status(),
+        404
+    );
     let again = problem(put("wang", json!({"roles": ["operator"]})).await).await;
     assert_eq!(again.code, Code::Rejected, "{again}");
     let path = approval(&requested);
-    let own = admin.request(Method::POST, &path).json(&json!({})).send().await.unwrap();
+    let own = admin
+        .request(Method::POST, &path)
+        .json(&json!({}))
+        .send()
+        .await
+        .unwrap();
     assert_eq!(problem(own).await.code, Code::Forbidden);
-    let response = approver.request(Method::POST, &path).json(&json!({})).send().await.unwrap();
+    let response = approver
+        .request(Method::POST, &path)
+        .json(&json!({}))
+        .send()
+        .await
+        .unwrap();
     assert_eq!(response.status(), 200, "{}", response.text().await.unwrap());
     let done: OperationResponse = response.json().await.unwrap();
     assert_eq!(done.operation.status.state, OperationState::Succeeded);
-    let twice = approver.request(Method::POST, &path).json(&json!({})).send().await.unwrap();
+    let twice = approver
+        .request(Method::POST, &path)
+        .json(&json!({}))
+        .send()
+        .await
+        .unwrap();
     assert_eq!(problem(twice).await.code, Code::Rejected);
 
     // Neither password share works alone.
-    let shares = [requested.password_share.unwrap(), done.password_share.unwrap()];
+    let shares = [
+        requested.password_share.unwrap(),
+        done.password_share.unwrap(),
+    ];
     let mut wang = Browser::at(console);
     for share in &shares {
         assert_eq!(wang.sign_in("wang", share).await.status(), 401);
     }
     assert_eq!(wang.sign_in("wang", &shares.join("-")).await.status(), 200);
 
-    let entries: AuditPage = serde_json::from_value(server.get("/v1/audit?limit=20").await).unwrap();
+    let entries: AuditPage =
+        serde_json::from_value(server.get("/v1/audit?limit=20").await).unwrap();
     let actual = |action: &str, result: &str| {
-        let entry = entries.items.iter().find(|entry| entry.action == action && entry.result == result);
-        entry.unwrap_or_else(|| panic!("no {action} {result}")).clone()
+        let entry = entries
+            .items
+            .iter()
+            .find(|entry| entry.action == action && entry.result == result);
+        entry
+            .unwrap_or_else(|| panic!("no {action} {result}"))
+            .clone()
     };
     assert_eq!(actual("users.write", "awaiting").user, "admin");
     let approval = actual("operations.approve", "done");
-    assert_eq!((approval.user.as_str(), approval.approval.as_deref()), ("li", Some("admin")));
+    assert_eq!(
+        (approval.user.as_str(), approval.approval.as_deref()),
+        ("li", Some("admin"))
+    );
     assert!(approval.after["users/wang"].is_object(), "{approval:?}");
     let text = serde_json::to_string(&entries).unwrap();
-    assert!(shares.iter().all(|share| !text.contains(share)), "password shares must not be audited");
+    assert!(
+        shares.iter().all(|share| !text.contains(share)),
+        "password shares must not be audited"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -87,7 +133,11 @@ async fn administrator_cannot_self_approve() {
     let both = signed_in(&server, console, "li", &["administrator", "approver"]).await;
     let create = async |name: &str| {
         let path = format!("/v1/users/{name}");
-        both.request(Method::PUT, &path).json(&json!({"roles": ["administrator"]})).send().await.unwrap()
+        both.request(Method::PUT, &path)
+            .json(&json!({"roles": ["administrator"]}))
+            .send()
+            .await
+            .unwrap()
     };
     let admin: User = create("admin").await.json().await.unwrap();
     let mut browser = Browser::at(console);
@@ -95,7 +145,12 @@ async fn administrator_cannot_self_approve() {
     browser.sign_in("admin", &first).await;
     assert_eq!(browser.set_password(&first, PASSWORD).await.status(), 200);
     let requested = expect_awaiting(create("wang").await).await;
-    let own = both.request(Method::POST, &approval(&requested)).json(&json!({})).send().await.unwrap();
+    let own = both
+        .request(Method::POST, &approval(&requested))
+        .json(&json!({}))
+        .send()
+        .await
+        .unwrap();
     assert_eq!(problem(own).await.code, Code::Rejected);
 }
 
@@ -105,14 +160,28 @@ async fn removing_approver_needs_approval() {
     let console = server.open_console().await;
     signed_in(&server, console, "li", &["approver"]).await;
     let send = async |caller: &str, method: Method, path: &str, body: Value| {
-        server.request_as(caller, method, path).json(&body).send().await.unwrap()
+        server
+            .request_as(caller, method, path)
+            .json(&body)
+            .send()
+            .await
+            .unwrap()
     };
     // Disabling is immediate, and the disabled approver still counts.
     let out = json!({"roles": ["approver"], "disabled": true});
-    assert_eq!(send("operator/zhang", Method::PUT, "/v1/users/li", out).await.status(), 200);
+    assert_eq!(
+        send("operator/zhang", Method::PUT, "/v1/users/li", out)
+            .await
+            .status(),
+        200
+    );
     for (method, path, body) in [
         (Method::PUT, "/v1/users/li", json!({"roles": ["approver"]})),
-        (Method::PUT, "/v1/users/li", json!({"roles": ["member"], "disabled": true})),
+        (
+            Method::PUT,
+            "/v1/users/li",
+            json!({"roles": ["member"], "disabled": true}),
+        ),
         (Method::POST, "/v1/users/li/reset", json!({})),
         (Method::DELETE, "/v1/users/li", json!({})),
     ] {
@@ -120,12 +189,37 @@ async fn removing_approver_needs_approval() {
     }
     // The holder of the CA can recover by issuing a second operator certificate.
     let requested = expect_awaiting(
-        send("operator/zhang", Method::PUT, "/v1/users/zhao", json!({"roles": ["approver"]})).await,
+        send(
+            "operator/zhang",
+            Method::PUT,
+            "/v1/users/zhao",
+            json!({"roles": ["approver"]}),
+        )
+        .await,
     )
     .await;
-    let own = problem(send("operator/zhang", Method::POST, &approval(&requested), json!({})).await).await;
+    let own = problem(
+        send(
+            "operator/zhang",
+            Method::POST,
+            &approval(&requested),
+            json!({}),
+        )
+        .await,
+    )
+    .await;
     assert!(own.detail.contains("another operator"), "{own}");
-    assert_eq!(send("operator/wang", Method::POST, &approval(&requested), json!({})).await.status(), 200);
+    assert_eq!(
+        send(
+            "operator/wang",
+            Method::POST,
+            &approval(&requested),
+            json!({})
+        )
+        .await
+        .status(),
+        200
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -136,13 +230,25 @@ async fn request_is_withdrawn_or_rejected() {
     let li = signed_in(&server, console, "li", &["approver"]).await;
     let zhao = signed_in(&server, console, "zhao", &["administrator", "operator"]).await;
     let call = |operation: &OperationResponse, verb: &str| {
-        format!("/v1/operations/{}/{verb}", operation.operation.metadata.name)
+        format!(
+            "/v1/operations/{}/{verb}",
+            operation.operation.metadata.name
+        )
     };
-    for (role, caller, what) in [("member", &admin, "withdrawn"), ("operator", &li, "rejected")] {
-        let create = admin.request(Method::PUT, "/v1/users/wang").json(&json!({"roles": [role]}));
+    for (role, caller, what) in [
+        ("member", &admin, "withdrawn"),
+        ("operator", &li, "rejected"),
+    ] {
+        let create = admin
+            .request(Method::PUT, "/v1/users/wang")
+            .json(&json!({"roles": [role]}));
         let requested = expect_awaiting(create.send().await.unwrap()).await;
         let reject = async |caller: &Browser| {
-            caller.request(Method::POST, &call(&requested, "reject")).send().await.unwrap()
+            caller
+                .request(Method::POST, &call(&requested, "reject"))
+                .send()
+                .await
+                .unwrap()
         };
         assert_eq!(
             problem(reject(&zhao).await).await.code,
@@ -152,14 +258,37 @@ async fn request_is_withdrawn_or_rejected() {
         let rejected: Operation = reject(caller).await.json().await.unwrap();
         assert_eq!(rejected.status.state, OperationState::Failed);
         assert_eq!(rejected.status.events.last().unwrap().name, what);
-        assert_eq!(problem(reject(caller).await).await.code, Code::Rejected, "already finished");
-        let approve = li.request(Method::POST, &call(&requested, "approve")).json(&json!({}));
-        assert_eq!(problem(approve.send().await.unwrap()).await.code, Code::Rejected);
+        assert_eq!(
+            problem(reject(caller).await).await.code,
+            Code::Rejected,
+            "already finished"
+        );
+        let approve = li
+            .request(Method::POST, &call(&requested, "approve"))
+            .json(&json!({}));
+        assert_eq!(
+            problem(approve.send().await.unwrap()).await.code,
+            Code::Rejected
+        );
     }
-    assert_eq!(server.request(Method::GET, "/v1/users/wang").send().await.unwrap().status(), 404);
-    let actual = server.get("/v1/audit?action=operations.reject&result=done").await;
-    let caller: Vec<&Value> =
-        actual["items"].as_array().unwrap().iter().map(|entry| &entry["user"]).collect();
+    assert_eq!(
+        server
+            .request(Method::GET, "/v1/users/wang")
+            .send()
+            .await
+            .unwrap()
+            .status(),
+        404
+    );
+    let actual = server
+        .get("/v1/audit?action=operations.reject&result=done")
+        .await;
+    let caller: Vec<&Value> = actual["items"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|entry| &entry["user"])
+        .collect();
     assert_eq!(caller, ["li", "admin"]);
 }
 
@@ -175,13 +304,24 @@ async fn stale_request_cannot_enable_user() {
         request.json(&json!({})).send().await.unwrap()
     };
     let requested = expect_awaiting(put(json!({"roles": ["operator", "member"]})).await).await;
-    assert_eq!(put(json!({"roles": ["operator"], "disabled": true})).await.status(), 200);
-    assert_eq!(problem(approve(&requested).await).await.code, Code::RevisionConflict);
+    assert_eq!(
+        put(json!({"roles": ["operator"], "disabled": true}))
+            .await
+            .status(),
+        200
+    );
+    assert_eq!(
+        problem(approve(&requested).await).await.code,
+        Code::RevisionConflict
+    );
     assert_eq!(wang.sign_in("wang", PASSWORD).await.status(), 401);
     // The summary shows the approver that the user is disabled.
     let requested = expect_awaiting(put(json!({"roles": ["operator"]})).await).await;
     let actual = &requested.operation.status.events[0].reason;
-    assert!(actual.contains("change wang (disabled) from operator"), "{actual}");
+    assert!(
+        actual.contains("change wang (disabled) from operator"),
+        "{actual}"
+    );
     assert_eq!(approve(&requested).await.status(), 200);
     assert_eq!(wang.sign_in("wang", PASSWORD).await.status(), 200);
 }
@@ -206,32 +346,50 @@ async fn unapproved_request_expires() {
     let console = server.open_console().await;
     signed_in(&server, console, "li", &["approver"]).await;
     server.put("/v1/datacenters/d", &data_center(14)).await;
-    let delete =
-        async |server: &TestServer| server.request(Method::DELETE, "/v1/datacenters/d").send().await.unwrap();
+    let delete = async |server: &TestServer| {
+        server
+            .request(Method::DELETE, "/v1/datacenters/d")
+            .send()
+            .await
+            .unwrap()
+    };
     let late = expect_awaiting(delete(&server).await).await;
     expire_approvals(&mut server).await;
     let approve = async |server: &TestServer, requested: &OperationResponse| {
         let request = server.request_as("operator/wang", Method::POST, &approval(requested));
         request.json(&json!({})).send().await.unwrap()
     };
-    assert_eq!(problem(approve(&server, &late).await).await.code, Code::Rejected);
+    assert_eq!(
+        problem(approve(&server, &late).await).await.code,
+        Code::Rejected
+    );
     let started = Instant::now();
     let ended = loop {
         let ended = operation(&server, &late.operation.metadata.name).await;
         if ended.status.state == OperationState::Failed {
             break ended;
         }
-        assert!(started.elapsed() < DEADLINE, "the request did not expire: {ended:?}");
+        assert!(
+            started.elapsed() < DEADLINE,
+            "the request did not expire: {ended:?}"
+        );
     };
     assert_eq!(ended.status.events.last().unwrap().name, "expired");
-    assert_eq!(server.get("/v1/datacenters/d").await["metadata"]["name"], "d");
+    assert_eq!(
+        server.get("/v1/datacenters/d").await["metadata"]["name"],
+        "d"
+    );
     // A new request is accepted once the cache has the expiry.
     let again = loop {
         let requested = delete(&server).await;
         if requested.status() == 202 {
             break expect_awaiting(requested).await;
         }
-        assert!(started.elapsed() < DEADLINE, "{}", requested.text().await.unwrap());
+        assert!(
+            started.elapsed() < DEADLINE,
+            "{}",
+            requested.text().await.unwrap()
+        );
     };
     assert_eq!(approve(&server, &again).await.status(), 200);
 }
@@ -244,17 +402,39 @@ async fn deletion_is_rechecked_on_approval() {
     server.put("/v1/datacenters/d", &data_center(14)).await;
     let delete = async |path: &str| server.request(Method::DELETE, path).send().await.unwrap();
     let used = problem(delete("/v1/datacenters/a").await).await;
-    assert!(used.detail.contains("in use"), "validation precedes approval: {used}");
+    assert!(
+        used.detail.contains("in use"),
+        "validation precedes approval: {used}"
+    );
     let requested = expect_awaiting(delete("/v1/datacenters/d").await).await;
-    assert_eq!(server.get("/v1/datacenters/d").await["metadata"]["name"], "d");
+    assert_eq!(
+        server.get("/v1/datacenters/d").await["metadata"]["name"],
+        "d"
+    );
     let mut shop = crate::server::application();
     shop["spec"]["data_centers"] = json!(["a", "b", "c", "d"]);
     server.put("/v1/applications/shop", &shop).await;
-    let approve =
-        async || approver.request(Method::POST, &approval(&requested)).json(&json!({})).send().await.unwrap();
+    let approve = async || {
+        approver
+            .request(Method::POST, &approval(&requested))
+            .json(&json!({}))
+            .send()
+            .await
+            .unwrap()
+    };
     let used = problem(approve().await).await;
     assert!(used.detail.contains("in use"), "{used}");
-    server.put("/v1/applications/shop", &crate::server::application()).await;
+    server
+        .put("/v1/applications/shop", &crate::server::application())
+        .await;
     assert_eq!(approve().await.status(), 200);
-    assert_eq!(server.request(Method::GET, "/v1/datacenters/d").send().await.unwrap().status(), 404);
+    assert_eq!(
+        server
+            .request(Method::GET, "/v1/datacenters/d")
+            .send()
+            .await
+            .unwrap()
+            .status(),
+        404
+    );
 }

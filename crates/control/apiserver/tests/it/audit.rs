@@ -34,7 +34,9 @@ async fn all(server: &TestServer, page: usize) -> Vec<Entry> {
 
 fn check(entries: &[Entry]) -> Result<Head, ChainError> {
     let mut head = Head::default();
-    entries.iter().try_for_each(|entry| head.verify_next(entry))?;
+    entries
+        .iter()
+        .try_for_each(|entry| head.verify_next(entry))?;
     Ok(head)
 }
 
@@ -46,12 +48,24 @@ async fn chains_changes_denials_and_logins() {
     let changed = json!({"metadata": {"labels": {"owner": "li"}}, "spec": data_center(11)["spec"]});
     server.put("/v1/datacenters/a", &changed).await;
     server.put("/v1/datacenters/a", &changed).await;
-    assert_eq!(li.request(Method::DELETE, "/v1/datacenters/a").send().await.unwrap().status(), 403);
+    assert_eq!(
+        li.request(Method::DELETE, "/v1/datacenters/a")
+            .send()
+            .await
+            .unwrap()
+            .status(),
+        403
+    );
     assert_eq!(li.sign_in("li", "a wrong password").await.status(), 401);
     let mut fleet = serving(&server).await;
     request_move(&server, "b").await;
     fleet.until_served(&server).await;
-    let unknown = server.request(Method::POST, "/v1/operations").json(&drain_of("x")).send().await.unwrap();
+    let unknown = server
+        .request(Method::POST, "/v1/operations")
+        .json(&drain_of("x"))
+        .send()
+        .await
+        .unwrap();
     assert_eq!(problem(unknown).await.code, Code::NotFound);
 
     let entries = all(&server, 3).await;
@@ -59,7 +73,12 @@ async fn chains_changes_denials_and_logins() {
     assert_eq!(entries, all(&server, 1000).await, "pages miss nothing");
     let actual: Vec<_> = entries
         .iter()
-        .map(|entry| format!("{} {} {} {}", entry.user, entry.action, entry.object, entry.result))
+        .map(|entry| {
+            format!(
+                "{} {} {} {}",
+                entry.user, entry.action, entry.object, entry.result
+            )
+        })
         .collect();
     assert_eq!(
         actual,
@@ -85,7 +104,8 @@ async fn chains_changes_denials_and_logins() {
         ]
     );
     let relabelled = &entries[10];
-    let mut expected = json!({"datacenters/a": {"metadata": entries[0].after["datacenters/a"]["metadata"]}});
+    let mut expected =
+        json!({"datacenters/a": {"metadata": entries[0].after["datacenters/a"]["metadata"]}});
     assert_eq!(relabelled.before, expected, "the unchanged spec is omitted");
     expected["datacenters/a"]["metadata"]["labels"] = json!({"owner": "li"});
     assert_eq!(relabelled.after, expected);
@@ -94,7 +114,9 @@ async fn chains_changes_denials_and_logins() {
     assert!(!text.contains("argon2"), "no hash leaves the store");
     assert_eq!(entries[11].from, "127.0.0.1");
 
-    let of_li: Value = server.get("/v1/audit?user=li&result=identity.forbidden").await;
+    let of_li: Value = server
+        .get("/v1/audit?user=li&result=identity.forbidden")
+        .await;
     assert_eq!(of_li["items"].as_array().unwrap().len(), 1);
 }
 
@@ -107,14 +129,25 @@ async fn quota_prevents_log_flooding() {
     let before = all(&server, 1000).await;
     // Throttled and forbidden requests both use up the quota, which then blocks the user's changes.
     let waits = loop {
-        assert!(started.elapsed() < DEADLINE, "the quota was never exhausted");
+        assert!(
+            started.elapsed() < DEADLINE,
+            "the quota was never exhausted"
+        );
         let requested = join_all((0..300).map(|_| li.get("/v1/users"))).await;
-        assert!(requested.iter().all(|status| [403, 429].contains(&status.as_u16())), "{requested:?}");
+        assert!(
+            requested
+                .iter()
+                .all(|status| [403, 429].contains(&status.as_u16())),
+            "{requested:?}"
+        );
         if let Some(rejected) = try_drain(&li).await {
             break rejected;
         }
     };
-    assert!(waits.detail.starts_with("audit quota") && waits.retry_after.is_some(), "{waits:?}");
+    assert!(
+        waits.detail.starts_with("audit quota") && waits.retry_after.is_some(),
+        "{waits:?}"
+    );
     let entries = all(&server, 1000).await;
     assert_eq!(entries[..before.len()], before);
     assert_eq!(check(&entries), Ok(entries.last().unwrap().head()));
@@ -123,14 +156,21 @@ async fn quota_prevents_log_flooding() {
     assert!(of_li.len() <= room, "{} entries", of_li.len());
     let results: BTreeSet<&str> = of_li.iter().map(|entry| entry.result.as_str()).collect();
     let expected = ["identity.forbidden", "session.too_many_requests"];
-    assert!(expected.iter().all(|result| results.contains(result)), "{results:?}");
+    assert!(
+        expected.iter().all(|result| results.contains(result)),
+        "{results:?}"
+    );
 }
 
 /// Retries a change until it passes the request rate limit, and returns any other rejection.
 async fn try_drain(browser: &Browser) -> Option<Problem> {
     loop {
-        let response =
-            browser.request(Method::POST, "/v1/operations").json(&drain_of("a")).send().await.unwrap();
+        let response = browser
+            .request(Method::POST, "/v1/operations")
+            .json(&drain_of("a"))
+            .send()
+            .await
+            .unwrap();
         if response.status() == 201 {
             return None;
         }
@@ -146,17 +186,31 @@ async fn try_drain(browser: &Browser) -> Option<Problem> {
 #[tokio::test(flavor = "multi_thread")]
 async fn audits_request_body_at_start() {
     let server = TestServer::with_platform().await;
-    server.put("/v1/units/unit-1", &unit("0-16383", 5401, "synchronous")).await;
+    server
+        .put("/v1/units/unit-1", &unit("0-16383", 5401, "synchronous"))
+        .await;
     let check = json!({"unit": "unit-1", "dc": "b", "test_promotion": true});
-    let requested = server.request(Method::POST, "/v1/preflight-checks").json(&check).send().await.unwrap();
+    let requested = server
+        .request(Method::POST, "/v1/preflight-checks")
+        .json(&check)
+        .send()
+        .await
+        .unwrap();
     assert_eq!(requested.status(), 201);
     // The attempt is audited even though it fails.
-    let silence =
-        json!({"matchers": [{"name": "alertname", "value": "LeaseLost"}], "comment": "see https://a/b"});
-    server.request(Method::POST, "/api/v2/silences").json(&silence).send().await.unwrap();
+    let silence = json!({"matchers": [{"name": "alertname", "value": "LeaseLost"}], "comment": "see https://a/b"});
+    server
+        .request(Method::POST, "/api/v2/silences")
+        .json(&silence)
+        .send()
+        .await
+        .unwrap();
     let started = server.get("/v1/audit?result=started").await;
     assert_eq!(started["items"][1]["after"], check);
-    assert_eq!(started["items"][0]["after"]["matchers"], silence["matchers"]);
+    assert_eq!(
+        started["items"][0]["after"]["matchers"],
+        silence["matchers"]
+    );
     assert_eq!(started["items"][0]["after"]["comment"], "see https://a/***");
 }
 
@@ -173,7 +227,10 @@ async fn detects_tampered_entry() {
     assert!(store.transact(txn).await.unwrap().committed().is_some());
     drop(store);
     server.restart().await;
-    assert_eq!(check(&all(&server, 1000).await), Err(ChainError::Changed(2)));
+    assert_eq!(
+        check(&all(&server, 1000).await),
+        Err(ChainError::Changed(2))
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -182,21 +239,46 @@ async fn audit_failure_blocks_change() {
     server.kill();
     let store = server.open_store().await;
     // An unreadable head makes every append fail.
-    let broken = store.transact(Txn::new().put("audit-head", "broken")).await.unwrap();
+    let broken = store
+        .transact(Txn::new().put("audit-head", "broken"))
+        .await
+        .unwrap();
     assert!(broken.committed().is_some());
     drop(store);
     server.restart().await;
     let rejected = problem(server.try_put("/v1/datacenters/d", &data_center(14)).await).await;
     assert_eq!(rejected.code, Code::Internal);
-    let missing = server.request(Method::GET, "/v1/datacenters/d").send().await.unwrap();
+    let missing = server
+        .request(Method::GET, "/v1/datacenters/d")
+        .send()
+        .await
+        .unwrap();
     assert_eq!(missing.status(), 404);
-    let backup = server.request(Method::GET, "/v1/store/backup").send().await.unwrap();
-    assert_eq!(backup.status(), 500, "an action that is audited first must not start");
+    let backup = server
+        .request(Method::GET, "/v1/store/backup")
+        .send()
+        .await
+        .unwrap();
+    assert_eq!(
+        backup.status(),
+        500,
+        "an action that is audited first must not start"
+    );
 
     server.kill();
     let store = server.open_store().await;
-    assert!(store.transact(Txn::new().delete("audit-head")).await.unwrap().committed().is_some());
+    assert!(
+        store
+            .transact(Txn::new().delete("audit-head"))
+            .await
+            .unwrap()
+            .committed()
+            .is_some()
+    );
     drop(store);
     server.restart().await;
-    assert_eq!(server.put("/v1/datacenters/d", &data_center(14)).await["metadata"]["name"], "d");
+    assert_eq!(
+        server.put("/v1/datacenters/d", &data_center(14)).await["metadata"]["name"],
+        "d"
+    );
 }

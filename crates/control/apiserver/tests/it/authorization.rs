@@ -15,7 +15,14 @@ use crate::server::{DEADLINE, TestServer, application, data_center, problem, uni
 
 const DOCUMENT: &str = include_str!("../../../../../docs/concepts/access-control.md");
 
-const ROLES: [&str; 6] = ["administrator", "operator", "approver", "application-team", "member", "auditor"];
+const ROLES: [&str; 6] = [
+    "administrator",
+    "operator",
+    "approver",
+    "application-team",
+    "member",
+    "auditor",
+];
 
 /// The cells of the table, by call and column.
 fn documented() -> BTreeMap<(String, String), String> {
@@ -64,7 +71,10 @@ async fn permissions_match_documentation() {
     let console = server.open_console().await;
     let mut users = BTreeMap::new();
     for role in ROLES {
-        users.insert(role, signed_in(&server, console, &format!("a-{role}"), &[role]).await);
+        users.insert(
+            role,
+            signed_in(&server, console, &format!("a-{role}"), &[role]).await,
+        );
     }
     let table = documented();
     let mut walked = BTreeSet::new();
@@ -80,8 +90,16 @@ async fn permissions_match_documentation() {
             }
             for (role, browser) in &users {
                 let of = async |kind: &str| {
-                    let path = path.replace("{kind}", kind).replace("{host}", "a").replace("{copy}", "x");
-                    is_allowed(browser, &method, &path.replace("{name}", "x").replace("{id}", "x")).await
+                    let path = path
+                        .replace("{kind}", kind)
+                        .replace("{host}", "a")
+                        .replace("{copy}", "x");
+                    is_allowed(
+                        browser,
+                        &method,
+                        &path.replace("{name}", "x").replace("{id}", "x"),
+                    )
+                    .await
                 };
                 let actual = match (of("units").await, of("applications").await) {
                     (true, true) => "yes",
@@ -89,7 +107,9 @@ async fn permissions_match_documentation() {
                     (false, true) => "applications",
                     (true, false) => "units",
                 };
-                let expected = table.get(&(call.clone(), (*role).to_owned())).map(String::as_str);
+                let expected = table
+                    .get(&(call.clone(), (*role).to_owned()))
+                    .map(String::as_str);
                 assert_eq!(expected, Some(actual), "{call} for {role}");
             }
             walked.insert(call);
@@ -108,7 +128,11 @@ async fn anonymous_callers_get_only_health() {
     let anonymous = Browser::at(server.open_console().await);
     for (path, body) in [("/healthz", "ok\n"), ("/readyz", "ready\n")] {
         let response = anonymous.request(Method::GET, path).send().await.unwrap();
-        assert_eq!((response.status().as_u16(), &*response.text().await.unwrap()), (200, body), "{path}");
+        assert_eq!(
+            (response.status().as_u16(), &*response.text().await.unwrap()),
+            (200, body),
+            "{path}"
+        );
     }
     for path in ["/metrics", "/openapi.json", "/v1/status"] {
         assert_eq!(anonymous.get(path).await, 401, "{path}");
@@ -117,7 +141,14 @@ async fn anonymous_callers_get_only_health() {
 
 /// Sends a request and returns the response status.
 async fn status_of(browser: &Browser, method: Method, path: &str, body: &Value) -> u16 {
-    browser.request(method, path).json(body).send().await.unwrap().status().as_u16()
+    browser
+        .request(method, path)
+        .json(body)
+        .send()
+        .await
+        .unwrap()
+        .status()
+        .as_u16()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -132,24 +163,37 @@ async fn changing_command_requires_certificate() {
         shop["spec"][field] = value;
         shop
     };
-    assert_eq!(status_of(&team, Method::PUT, shop, &with("instances", json!(2))).await, 200);
+    assert_eq!(
+        status_of(&team, Method::PUT, shop, &with("instances", json!(2))).await,
+        200
+    );
     for (field, value) in [
         ("command", json!("/bin/sh")),
         ("args", json!(["--identity", "/etc/shadow"])),
-        ("auth", json!({"issuer": "http://127.0.0.1:1", "audience": "shop"})),
+        (
+            "auth",
+            json!({"issuer": "http://127.0.0.1:1", "audience": "shop"}),
+        ),
         ("hooks", json!({"checker": ["/bin/sh"]})),
         ("reports", json!({"token": {}, "items": []})),
         ("env", json!({"LD_PRELOAD": "/tmp/mine.so"})),
     ] {
         let changed = with(field, value);
         for caller in [&team, &administrator] {
-            assert_eq!(status_of(caller, Method::PUT, shop, &changed).await, 403, "{field}");
+            assert_eq!(
+                status_of(caller, Method::PUT, shop, &changed).await,
+                403,
+                "{field}"
+            );
         }
         server.put(shop, &changed).await;
         server.put(shop, &application()).await;
     }
     let new = with("port", json!(9_100));
-    assert_eq!(status_of(&team, Method::PUT, "/v1/applications/cards", &new).await, 403);
+    assert_eq!(
+        status_of(&team, Method::PUT, "/v1/applications/cards", &new).await,
+        403
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -159,7 +203,11 @@ async fn disabled_user_certificate_is_denied() {
     let disabled = json!({"roles": ["operator"], "disabled": true});
     let until = async |status: u16| {
         let started = Instant::now();
-        let send = || server.request_as("operator/li", Method::GET, "/v1/status").send();
+        let send = || {
+            server
+                .request_as("operator/li", Method::GET, "/v1/status")
+                .send()
+        };
         while send().await.unwrap().status() != status {
             assert!(started.elapsed() < DEADLINE, "never {status}");
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -170,7 +218,9 @@ async fn disabled_user_certificate_is_denied() {
         server.put("/v1/users/li", user).await;
         until(status).await;
     }
-    let rejected = server.get("/v1/audit?user=li&result=identity.forbidden").await;
+    let rejected = server
+        .get("/v1/audit?user=li&result=identity.forbidden")
+        .await;
     assert_eq!(rejected["items"][0]["action"], "status.read", "{rejected}");
     // The platform's own identity cannot be disabled.
     let platform = problem(server.try_put("/v1/users/supervisor", &disabled).await).await;
@@ -185,31 +235,75 @@ fn move_to(dc: &str) -> Value {
 async fn operator_role_is_scoped_to_data_center() {
     let mut server = TestServer::with_platform().await;
     let console = server.open_console().await;
-    server.put("/v1/units/unit-1", &unit("0-16383", 5401, "synchronous")).await;
+    server
+        .put("/v1/units/unit-1", &unit("0-16383", 5401, "synchronous"))
+        .await;
     let here = signed_in(&server, console, "li", &["operator@a"]).await;
     let both = signed_in(&server, console, "wang", &["operator@a", "operator@b"]).await;
 
     for (path, body, status) in [
-        ("/v1/operations", json!({"type": "drain", "params": {"dc": "a"}}), 201),
-        ("/v1/operations", json!({"type": "drain", "params": {"dc": "b"}}), 403),
-        ("/v1/operations", json!({"type": "undrain", "params": {"dc": "a"}}), 201),
-        ("/v1/operations", json!({"type": "allow-failover", "params": {"unit": "unit-1"}}), 201),
-        ("/v1/operations", json!({"type": "request-rebuild", "params": {"unit": "unit-1", "dc": "a"}}), 409),
-        ("/v1/operations", json!({"type": "request-rebuild", "params": {"unit": "unit-1", "dc": "b"}}), 403),
+        (
+            "/v1/operations",
+            json!({"type": "drain", "params": {"dc": "a"}}),
+            201,
+        ),
+        (
+            "/v1/operations",
+            json!({"type": "drain", "params": {"dc": "b"}}),
+            403,
+        ),
+        (
+            "/v1/operations",
+            json!({"type": "undrain", "params": {"dc": "a"}}),
+            201,
+        ),
+        (
+            "/v1/operations",
+            json!({"type": "allow-failover", "params": {"unit": "unit-1"}}),
+            201,
+        ),
+        (
+            "/v1/operations",
+            json!({"type": "request-rebuild", "params": {"unit": "unit-1", "dc": "a"}}),
+            409,
+        ),
+        (
+            "/v1/operations",
+            json!({"type": "request-rebuild", "params": {"unit": "unit-1", "dc": "b"}}),
+            403,
+        ),
         ("/v1/operations", move_to("b"), 403),
-        ("/v1/preflight-checks", json!({"unit": "unit-1", "dc": "a", "test_promotion": false}), 201),
-        ("/v1/preflight-checks", json!({"unit": "unit-1", "dc": "b", "test_promotion": false}), 403),
+        (
+            "/v1/preflight-checks",
+            json!({"unit": "unit-1", "dc": "a", "test_promotion": false}),
+            201,
+        ),
+        (
+            "/v1/preflight-checks",
+            json!({"unit": "unit-1", "dc": "b", "test_promotion": false}),
+            403,
+        ),
         // Global objects are outside every data center scope.
         ("/v1/store/compact", json!({}), 403),
     ] {
-        assert_eq!(status_of(&here, Method::POST, path, &body).await, status, "{path} {body}");
+        assert_eq!(
+            status_of(&here, Method::POST, path, &body).await,
+            status,
+            "{path} {body}"
+        );
     }
     for path in ["/v1/units/unit-1", "/v1/datacenters/b", "/v1/readiness"] {
         assert_eq!(here.get(path).await, 200, "{path}: reads are not scoped");
     }
-    let rejected = server.get("/v1/audit?user=li&result=identity.forbidden").await;
-    let actions: Vec<_> =
-        rejected["items"].as_array().unwrap().iter().map(|entry| &entry["action"]).collect();
+    let rejected = server
+        .get("/v1/audit?user=li&result=identity.forbidden")
+        .await;
+    let actions: Vec<_> = rejected["items"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|entry| &entry["action"])
+        .collect();
     assert_eq!(
         actions,
         [
@@ -222,12 +316,21 @@ async fn operator_role_is_scoped_to_data_center() {
     );
 
     // A move needs permission in both data centers. The unit is not serving, hence 409.
-    assert_eq!(status_of(&both, Method::POST, "/v1/operations", &move_to("b")).await, 409);
-    assert_eq!(status_of(&both, Method::POST, "/v1/operations", &move_to("c")).await, 403);
-    let nowhere = server.try_put("/v1/users/zhao", &json!({"roles": ["operator@x"]})).await;
+    assert_eq!(
+        status_of(&both, Method::POST, "/v1/operations", &move_to("b")).await,
+        409
+    );
+    assert_eq!(
+        status_of(&both, Method::POST, "/v1/operations", &move_to("c")).await,
+        403
+    );
+    let nowhere = server
+        .try_put("/v1/users/zhao", &json!({"roles": ["operator@x"]}))
+        .await;
     let nowhere = problem(nowhere).await;
     assert!(
-        nowhere.code == Code::RequestInvalid && nowhere.detail.contains("data center x does not exist"),
+        nowhere.code == Code::RequestInvalid
+            && nowhere.detail.contains("data center x does not exist"),
         "{nowhere}"
     );
 }
@@ -242,21 +345,43 @@ async fn approver_role_is_scoped_to_data_center() {
     // Only an unscoped approver enables four-eyes approval.
     signed_in(&server, console, "zhao", &["approver"]).await;
     let approval = |requested: OperationResponse| {
-        format!("/v1/operations/{}/approve", requested.operation.metadata.name)
+        format!(
+            "/v1/operations/{}/approve",
+            requested.operation.metadata.name
+        )
     };
 
-    let requested = server.try_put("/v1/users/sun", &json!({"roles": ["member"]})).await;
+    let requested = server
+        .try_put("/v1/users/sun", &json!({"roles": ["member"]}))
+        .await;
     let person = approval(requested.json().await.unwrap());
-    let requested = server.request(Method::DELETE, "/v1/datacenters/d").send().await.unwrap();
+    let requested = server
+        .request(Method::DELETE, "/v1/datacenters/d")
+        .send()
+        .await
+        .unwrap();
     let deletion = approval(requested.json().await.unwrap());
-    assert_eq!(status_of(&of_d, Method::POST, &person, &json!({})).await, 403, "users are global");
-    assert_eq!(status_of(&of_a, Method::POST, &deletion, &json!({})).await, 403);
-    assert_eq!(status_of(&of_d, Method::POST, &deletion, &json!({})).await, 200);
+    assert_eq!(
+        status_of(&of_d, Method::POST, &person, &json!({})).await,
+        403,
+        "users are global"
+    );
+    assert_eq!(
+        status_of(&of_a, Method::POST, &deletion, &json!({})).await,
+        403
+    );
+    assert_eq!(
+        status_of(&of_d, Method::POST, &deletion, &json!({})).await,
+        200
+    );
 }
 
 #[test]
 fn documented_policies_compile() {
-    let text = DOCUMENT.split("```\n").find(|block| block.contains("@id(")).unwrap();
+    let text = DOCUMENT
+        .split("```\n")
+        .find(|block| block.contains("@id("))
+        .unwrap();
     assert_eq!(Policies::with_custom(text).map(drop), Ok(()));
 }
 
@@ -271,7 +396,10 @@ fn write_policies(server: &TestServer, text: &str) {
 async fn until(browser: &Browser, path: &str, status: u16) {
     let started = Instant::now();
     while browser.get(path).await != status {
-        assert!(started.elapsed() < DEADLINE, "{path} never returned {status}");
+        assert!(
+            started.elapsed() < DEADLINE,
+            "{path} never returned {status}"
+        );
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -288,36 +416,81 @@ when { resource has tenant && resource.tenant == "qingshen" };
 async fn custom_policies_forbid_by_zone_and_tenant() {
     let mut server = TestServer::with_platform().await;
     let console = server.open_console().await;
-    server.put("/v1/units/unit-1", &unit("0-16383", 5401, "synchronous")).await;
+    server
+        .put("/v1/units/unit-1", &unit("0-16383", 5401, "synchronous"))
+        .await;
     let li = signed_in(&server, console, "li", &["administrator", "operator"]).await;
     let labelled = |mut body: Value, name: &str, label: &str| {
         body["metadata"]["labels"] = json!({name: label});
         body
     };
-    server.put("/v1/datacenters/b", &labelled(data_center(12), "zone", "core")).await;
-    assert_eq!(status_of(&li, Method::POST, "/v1/operations", &move_to("b")).await, 409, "nothing serves");
+    server
+        .put(
+            "/v1/datacenters/b",
+            &labelled(data_center(12), "zone", "core"),
+        )
+        .await;
+    assert_eq!(
+        status_of(&li, Method::POST, "/v1/operations", &move_to("b")).await,
+        409,
+        "nothing serves"
+    );
     write_policies(&server, CUSTOM_POLICIES);
     until(&li, "/v1/datacenters/b", 403).await;
 
     assert_eq!(
-        status_of(&li, Method::POST, "/v1/operations", &json!({"type": "drain", "params": {"dc": "a"}}))
-            .await,
+        status_of(
+            &li,
+            Method::POST,
+            "/v1/operations",
+            &json!({"type": "drain", "params": {"dc": "a"}})
+        )
+        .await,
         201
     );
-    let drain = li.request(Method::POST, "/v1/operations").json(&drain_of("b")).send().await.unwrap();
+    let drain = li
+        .request(Method::POST, "/v1/operations")
+        .json(&drain_of("b"))
+        .send()
+        .await
+        .unwrap();
     let drain = problem(drain).await;
-    assert!(drain.code == Code::Forbidden && drain.detail.contains("restricted core zone"), "{drain}");
-    assert_eq!(status_of(&li, Method::POST, "/v1/operations", &move_to("b")).await, 403, "into the zone");
-    assert_eq!(status_of(&li, Method::POST, "/v1/operations", &move_to("c")).await, 409);
+    assert!(
+        drain.code == Code::Forbidden && drain.detail.contains("restricted core zone"),
+        "{drain}"
+    );
+    assert_eq!(
+        status_of(&li, Method::POST, "/v1/operations", &move_to("b")).await,
+        403,
+        "into the zone"
+    );
+    assert_eq!(
+        status_of(&li, Method::POST, "/v1/operations", &move_to("c")).await,
+        409
+    );
     // Relabeling cannot move a resource into or out of the zone.
     let into = labelled(data_center(13), "zone", "core");
-    assert_eq!(status_of(&li, Method::PUT, "/v1/datacenters/c", &into).await, 403);
+    assert_eq!(
+        status_of(&li, Method::PUT, "/v1/datacenters/c", &into).await,
+        403
+    );
     let out_of = labelled(data_center(12), "zone", "dmz");
-    assert_eq!(status_of(&li, Method::PUT, "/v1/datacenters/b", &out_of).await, 403);
+    assert_eq!(
+        status_of(&li, Method::PUT, "/v1/datacenters/b", &out_of).await,
+        403
+    );
 
     // A unit inherits its application's tenant.
-    server.put("/v1/applications/shop", &labelled(application(), "tenant", "qingshen")).await;
-    assert_eq!(status_of(&li, Method::POST, "/v1/operations", &move_to("c")).await, 403);
+    server
+        .put(
+            "/v1/applications/shop",
+            &labelled(application(), "tenant", "qingshen"),
+        )
+        .await;
+    assert_eq!(
+        status_of(&li, Method::POST, "/v1/operations", &move_to("c")).await,
+        403
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -325,27 +498,71 @@ async fn invalid_policies_deny_users_only() {
     let mut server = TestServer::with_platform().await;
     let console = server.open_console().await;
     let li = signed_in(&server, console, "li", &["administrator"]).await;
-    write_policies(&server, "permit (principal, action, resource) when { resource.colour == 1 };");
+    write_policies(
+        &server,
+        "permit (principal, action, resource) when { resource.colour == 1 };",
+    );
     until(&li, "/v1/status", 403).await;
-    let reason = problem(li.request(Method::GET, "/v1/datacenters").send().await.unwrap()).await;
-    assert!(reason.detail.contains("access.cedar: line 1, column"), "{reason}");
-    let tokens = li.request(Method::POST, "/v1/users/li/tokens").json(&json!({"ttl_s": 60}));
-    assert_eq!(tokens.send().await.unwrap().status(), 403, "self-service is denied too");
-    let certificate = server.request(Method::GET, "/v1/status").send().await.unwrap();
-    assert_eq!(certificate.status(), 403, "operator certificates are subject to policies");
+    let reason = problem(
+        li.request(Method::GET, "/v1/datacenters")
+            .send()
+            .await
+            .unwrap(),
+    )
+    .await;
+    assert!(
+        reason.detail.contains("access.cedar: line 1, column"),
+        "{reason}"
+    );
+    let tokens = li
+        .request(Method::POST, "/v1/users/li/tokens")
+        .json(&json!({"ttl_s": 60}));
+    assert_eq!(
+        tokens.send().await.unwrap().status(),
+        403,
+        "self-service is denied too"
+    );
+    let certificate = server
+        .request(Method::GET, "/v1/status")
+        .send()
+        .await
+        .unwrap();
+    assert_eq!(
+        certificate.status(),
+        403,
+        "operator certificates are subject to policies"
+    );
     for machine in ["dc/a/agent", "dc/a/gateway"] {
-        let response = server.request_as(machine, Method::GET, "/v1/status").send().await.unwrap();
+        let response = server
+            .request_as(machine, Method::GET, "/v1/status")
+            .send()
+            .await
+            .unwrap();
         assert_eq!(response.status(), 200, "{machine}");
     }
-    let routing = server.request_as("dc/a/gateway", Method::GET, "/v1/routing").send().await.unwrap();
+    let routing = server
+        .request_as("dc/a/gateway", Method::GET, "/v1/routing")
+        .send()
+        .await
+        .unwrap();
     assert_eq!(routing.status(), 200);
 
     // An empty policy file also fails closed, including at startup.
     server.kill();
     write_policies(&server, "");
     server.start_as("control", "127.0.0.1:0").await;
-    let certificate = problem(server.request(Method::GET, "/v1/status").send().await.unwrap()).await;
-    assert!(certificate.detail.contains("the file is empty"), "{certificate}");
+    let certificate = problem(
+        server
+            .request(Method::GET, "/v1/status")
+            .send()
+            .await
+            .unwrap(),
+    )
+    .await;
+    assert!(
+        certificate.detail.contains("the file is empty"),
+        "{certificate}"
+    );
     write_policies(&server, CUSTOM_POLICIES);
     server.wait_for_leadership().await;
 }

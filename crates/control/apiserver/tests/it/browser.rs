@@ -28,12 +28,20 @@ impl Browser {
     /// A client without a session.
     pub(crate) fn at(console: SocketAddr) -> Self {
         let http = plain_http_client().build().unwrap();
-        Self { http, console, cookies: BTreeMap::new(), csrf: String::new() }
+        Self {
+            http,
+            console,
+            cookies: BTreeMap::new(),
+            csrf: String::new(),
+        }
     }
 
     /// The same session at another server.
     pub(crate) fn on_server(&self, console: SocketAddr) -> Self {
-        Self { console, ..self.clone() }
+        Self {
+            console,
+            ..self.clone()
+        }
     }
 
     /// A request with cookies and the CSRF token.
@@ -43,41 +51,77 @@ impl Browser {
 
     /// A cross-site request: cookies without the CSRF token.
     pub(crate) fn forged(&self, method: Method, path: &str) -> RequestBuilder {
-        let cookies = self.cookies.values().cloned().collect::<Vec<_>>().join("; ");
-        self.http.request(method, format!("http://{}{path}", self.console)).header(COOKIE, cookies)
+        let cookies = self
+            .cookies
+            .values()
+            .cloned()
+            .collect::<Vec<_>>()
+            .join("; ");
+        self.http
+            .request(method, format!("http://{}{path}", self.console))
+            .header(COOKIE, cookies)
     }
 
     /// A request with a bearer token.
     pub(crate) fn with_token(&self, token: &str, method: Method, path: &str) -> RequestBuilder {
-        self.http.request(method, format!("http://{}{path}", self.console)).bearer_auth(token)
+        self.http
+            .request(method, format!("http://{}{path}", self.console))
+            .bearer_auth(token)
     }
 
     /// Returns the status of a GET.
     pub(crate) async fn get(&self, path: &str) -> StatusCode {
-        self.request(Method::GET, path).send().await.unwrap().status()
+        self.request(Method::GET, path)
+            .send()
+            .await
+            .unwrap()
+            .status()
     }
 
     pub(crate) async fn sign_in(&mut self, user: &str, password: &str) -> Response {
-        self.post("/v1/session", &json!({"user": user, "password": password})).await
+        self.post("/v1/session", &json!({"user": user, "password": password}))
+            .await
     }
 
-    pub(crate) async fn sign_in_with(&mut self, user: &str, password: &str, code: &str) -> Response {
-        self.post("/v1/session", &json!({"user": user, "password": password, "code": code})).await
+    pub(crate) async fn sign_in_with(
+        &mut self,
+        user: &str,
+        password: &str,
+        code: &str,
+    ) -> Response {
+        self.post(
+            "/v1/session",
+            &json!({"user": user, "password": password, "code": code}),
+        )
+        .await
     }
 
     pub(crate) async fn set_password(&mut self, old: &str, new: &str) -> Response {
-        self.post("/v1/session/password", &json!({"old": old, "new": new})).await
+        self.post("/v1/session/password", &json!({"old": old, "new": new}))
+            .await
     }
 
     /// Keeps cookies, as a browser does.
     async fn post(&mut self, path: &str, body: &Value) -> Response {
-        let response = self.request(Method::POST, path).json(body).send().await.unwrap();
+        let response = self
+            .request(Method::POST, path)
+            .json(body)
+            .send()
+            .await
+            .unwrap();
         for cookie in response.headers().get_all(SET_COOKIE) {
             let cookie = cookie.to_str().unwrap().split(';').next().unwrap();
-            self.cookies.insert(cookie.split('=').next().unwrap().to_owned(), cookie.to_owned());
+            self.cookies.insert(
+                cookie.split('=').next().unwrap().to_owned(),
+                cookie.to_owned(),
+            );
         }
         if response.headers().contains_key(SET_COOKIE) {
-            let session = self.request(Method::GET, "/v1/session").send().await.unwrap();
+            let session = self
+                .request(Method::GET, "/v1/session")
+                .send()
+                .await
+                .unwrap();
             self.csrf = session.json::<Session>().await.unwrap().csrf;
         }
         response
@@ -86,15 +130,31 @@ impl Browser {
 
 /// Creates a user, with approval if required, and returns the one-time password.
 pub(crate) async fn create_user(server: &TestServer, name: &str, roles: &[&str]) -> String {
-    let created = server.try_put(&format!("/v1/users/{name}"), &json!({"roles": roles})).await;
+    let created = server
+        .try_put(&format!("/v1/users/{name}"), &json!({"roles": roles}))
+        .await;
     if created.status() != StatusCode::ACCEPTED {
-        return created.json::<User>().await.unwrap().one_time_password.unwrap();
+        return created
+            .json::<User>()
+            .await
+            .unwrap()
+            .one_time_password
+            .unwrap();
     }
     let requested: OperationResponse = created.json().await.unwrap();
-    let path = format!("/v1/operations/{}/approve", requested.operation.metadata.name);
-    let approved = server.request_as("operator/another", Method::POST, &path).json(&json!({}));
+    let path = format!(
+        "/v1/operations/{}/approve",
+        requested.operation.metadata.name
+    );
+    let approved = server
+        .request_as("operator/another", Method::POST, &path)
+        .json(&json!({}));
     let approved: OperationResponse = approved.send().await.unwrap().json().await.unwrap();
-    format!("{}-{}", requested.password_share.unwrap(), approved.password_share.unwrap())
+    format!(
+        "{}-{}",
+        requested.password_share.unwrap(),
+        approved.password_share.unwrap()
+    )
 }
 
 /// Creates a user, signs in and sets a password.

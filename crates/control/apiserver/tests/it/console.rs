@@ -15,11 +15,23 @@ use crate::workflows::Reserve;
 /// Runs a browser script and returns its output. The screenshot directory is appended to `args`.
 async fn run_script(script: &str, args: &[&str]) -> String {
     let console = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../console");
-    assert!(console.join("dist/index.html").exists(), "scripts/build-console builds it");
+    assert!(
+        console.join("dist/index.html").exists(),
+        "scripts/build-console builds it"
+    );
     let screenshots = Path::new(env!("CARGO_TARGET_TMPDIR")).join("../console");
     let mut process = Command::new("node");
-    process.arg(format!("browser/{script}.mjs")).args(args).arg(&screenshots).current_dir(&console);
-    let process = process.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+    process
+        .arg(format!("browser/{script}.mjs"))
+        .args(args)
+        .arg(&screenshots)
+        .current_dir(&console);
+    let process = process
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .unwrap();
     let output = process.wait_with_output().await.unwrap();
     assert!(output.status.success(), "see {}", screenshots.display());
     String::from_utf8(output.stdout).unwrap()
@@ -43,10 +55,19 @@ async fn adds_data_center_and_unit() {
     let command = run_script("resources", &[&format!("http://{console}"), PASSWORD]).await;
     let (_, join_command) = command.split_once(" && ").unwrap();
     let control = server.url("");
-    assert_eq!(join_command.trim_end(), format!("dujiang join chengdu-3a.token --control {control}"));
+    assert_eq!(
+        join_command.trim_end(),
+        format!("dujiang join chengdu-3a.token --control {control}")
+    );
     // The key generated in the browser makes a valid join token.
     let token = JoinToken::from_line(command.split('\'').nth(1).unwrap()).unwrap();
-    assert_eq!(join(&server, &token, &SigningRequest::new().unwrap()).await.unwrap().status(), 200);
+    assert_eq!(
+        join(&server, &token, &SigningRequest::new().unwrap())
+            .await
+            .unwrap()
+            .status(),
+        200
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -19,7 +19,12 @@ const CLIENT_ADDRESS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(127, 0, 0, 77)
 /// A client that trusts the CA and opens a new connection for each request.
 fn browser(ca: &TestCa) -> Client {
     let client = anonymous_http_client(ca.ca().certificate()).unwrap();
-    client.local_address(CLIENT_ADDRESS).pool_max_idle_per_host(0).timeout(DEADLINE).build().unwrap()
+    client
+        .local_address(CLIENT_ADDRESS)
+        .pool_max_idle_per_host(0)
+        .timeout(DEADLINE)
+        .build()
+        .unwrap()
 }
 
 #[tokio::test]
@@ -33,17 +38,40 @@ async fn serves_tls_and_audits_client_address() {
     let password = create_user(&server, "li", &["auditor"]).await;
     let session = format!("https://127.0.0.1:{port}/v1/session");
     let sign_in = json!({"user": "li", "password": password});
-    let response = browser(&ca).post(&session).json(&sign_in).send().await.unwrap();
+    let response = browser(&ca)
+        .post(&session)
+        .json(&sign_in)
+        .send()
+        .await
+        .unwrap();
     assert_eq!(response.status(), 200);
-    assert_eq!(response.headers()[STRICT_TRANSPORT_SECURITY], "max-age=31536000");
-    let cookies: Vec<&str> =
-        response.headers().get_all(SET_COOKIE).iter().map(|cookie| cookie.to_str().unwrap()).collect();
-    assert!(cookies.len() > 1 && cookies.iter().all(|cookie| cookie.ends_with("; Secure")), "{cookies:?}");
+    assert_eq!(
+        response.headers()[STRICT_TRANSPORT_SECURITY],
+        "max-age=31536000"
+    );
+    let cookies: Vec<&str> = response
+        .headers()
+        .get_all(SET_COOKIE)
+        .iter()
+        .map(|cookie| cookie.to_str().unwrap())
+        .collect();
+    assert!(
+        cookies.len() > 1 && cookies.iter().all(|cookie| cookie.ends_with("; Secure")),
+        "{cookies:?}"
+    );
     // Only the `__Host-` cookie is accepted, which prevents session fixation.
-    let cookie = cookies.iter().find_map(|cookie| cookie.strip_prefix("__Host-")).unwrap();
+    let cookie = cookies
+        .iter()
+        .find_map(|cookie| cookie.strip_prefix("__Host-"))
+        .unwrap();
     let cookie = cookie.split(';').next().unwrap();
     for (sent, status) in [(format!("__Host-{cookie}"), 200), (cookie.to_owned(), 401)] {
-        let response = browser(&ca).get(&session).header(COOKIE, &sent).send().await.unwrap();
+        let response = browser(&ca)
+            .get(&session)
+            .header(COOKIE, &sent)
+            .send()
+            .await
+            .unwrap();
         assert_eq!(response.status(), status, "{sent}");
     }
     let audit = server.get("/v1/audit?user=li").await;
@@ -53,11 +81,18 @@ async fn serves_tls_and_audits_client_address() {
     );
 
     // Plain HTTP and clients of another CA fail.
-    let plain = plain_http_client().build().unwrap().get(session.replace("https", "http")).send().await;
+    let plain = plain_http_client()
+        .build()
+        .unwrap()
+        .get(session.replace("https", "http"))
+        .send()
+        .await;
     assert!(plain.is_err(), "{plain:?}");
     let stranger = browser(&TestCa::new("corp")).get(&session).send().await;
     assert!(stranger.is_err(), "{stranger:?}");
-    tokio::time::timeout(Duration::from_secs(5), server.shutdown()).await.expect("graceful shutdown");
+    tokio::time::timeout(Duration::from_secs(5), server.shutdown())
+        .await
+        .expect("graceful shutdown");
 }
 
 #[tokio::test]

@@ -16,33 +16,59 @@ use crate::fleet::{Fleet, UNIT, dc, operation, operations, request_move, serving
 use crate::server::{DEADLINE, TestServer, client_as, problem};
 
 fn names(operation: &Operation) -> Vec<&str> {
-    operation.status.events.iter().map(|step| step.name.as_str()).collect()
+    operation
+        .status
+        .events
+        .iter()
+        .map(|step| step.name.as_str())
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unit_initializes_serves_and_moves() {
     let server = TestServer::with_platform().await;
     let mut fleet = serving(&server).await;
-    assert_eq!(fleet.leases.get(&dc("a")), Some(&Epoch(1)), "the primary holds a lease");
+    assert_eq!(
+        fleet.leases.get(&dc("a")),
+        Some(&Epoch(1)),
+        "the primary holds a lease"
+    );
     assert_eq!(fleet.leases.len(), 1, "only the primary holds a lease");
 
     let name = request_move(&server, "b").await;
-    let unit =
-        fleet.until(&server, "moved", |u| u.status.home == dc("b") && u.status.phase == Phase::Serving).await;
+    let unit = fleet
+        .until(&server, "moved", |u| {
+            u.status.home == dc("b") && u.status.phase == Phase::Serving
+        })
+        .await;
     assert_eq!(unit.status.epoch, Epoch(2));
     assert_eq!(unit.status.operation, None);
     let done = operation(&server, &name).await;
     assert_eq!(done.status.state, OperationState::Succeeded);
     assert_eq!(
         names(&done),
-        ["requested", "holding for b", "sealing for b", "promoting (from a)", "serving"]
+        [
+            "requested",
+            "holding for b",
+            "sealing for b",
+            "promoting (from a)",
+            "serving"
+        ]
     );
     assert_eq!(done.spec.requested_by, "tester");
-    assert!(done.status.events.iter().all(|step| !step.reason.is_empty()));
+    assert!(
+        done.status
+            .events
+            .iter()
+            .all(|step| !step.reason.is_empty())
+    );
 
     let table = server.get("/v1/routing").await;
     assert_eq!(
-        (table["units"][0]["home"].as_str(), table["units"][0]["mode"].as_str()),
+        (
+            table["units"][0]["home"].as_str(),
+            table["units"][0]["mode"].as_str()
+        ),
         (Some("b"), Some("forward"))
     );
     server.shutdown().await;
@@ -59,11 +85,25 @@ async fn move_aborts_if_requests_do_not_drain() {
 
     let status: Status = serde_json::from_value(server.get("/v1/status").await).unwrap();
     assert_eq!(status.operations.len(), 1);
-    let unit = fleet.until(&server, "aborted", |u| u.status.phase == Phase::Serving).await;
-    assert_eq!((unit.status.home, unit.status.epoch, unit.status.operation), (dc("a"), Epoch(1), None));
+    let unit = fleet
+        .until(&server, "aborted", |u| u.status.phase == Phase::Serving)
+        .await;
+    assert_eq!(
+        (unit.status.home, unit.status.epoch, unit.status.operation),
+        (dc("a"), Epoch(1), None)
+    );
     let operation = operation(&server, &name).await;
     assert_eq!(operation.status.state, OperationState::Failed);
-    assert!(operation.status.events.last().unwrap().reason.contains("in flight"), "{operation:?}");
+    assert!(
+        operation
+            .status
+            .events
+            .last()
+            .unwrap()
+            .reason
+            .contains("in flight"),
+        "{operation:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -72,9 +112,15 @@ async fn failover_waits_for_lease_expiry() {
     let mut fleet = serving(&server).await;
     fleet.alive.remove(&dc("a"));
     let leased_at = fleet.leased_at.unwrap();
-    let unit = fleet.until(&server, "failed over", |u| u.status.home != dc("a")).await;
+    let unit = fleet
+        .until(&server, "failed over", |u| u.status.home != dc("a"))
+        .await;
     // This lower bound is a safety property: no promotion happens during the lease.
-    assert!(leased_at.elapsed() > Duration::from_millis(Timing::FAST.lease_ms), "{:?}", leased_at.elapsed());
+    assert!(
+        leased_at.elapsed() > Duration::from_millis(Timing::FAST.lease_ms),
+        "{:?}",
+        leased_at.elapsed()
+    );
     assert_eq!(unit.status.epoch, Epoch(2));
     let unit = fleet.until_served(&server).await;
     assert!(fleet.leases.contains_key(&unit.status.home));
@@ -94,13 +140,25 @@ async fn stopped_primary_fails_over_immediately() {
         "units": {UNIT: {"revision": server.get(&format!("/v1/units/{UNIT}")).await["metadata"]["revision"],
             "data": {"name": "present", "primary_epoch": 1}, "state": {"name": "stopped", "sealed": null},
             "position": null, "replayed": null, "promised_ms": 0, "note": "killed"}}});
-    let response = server.request(Method::POST, "/v1/agents/a/report").json(&body).send().await.unwrap();
+    let response = server
+        .request(Method::POST, "/v1/agents/a/report")
+        .json(&body)
+        .send()
+        .await
+        .unwrap();
     assert_eq!(response.status(), 200);
     fleet.alive.remove(&dc("a"));
-    let unit = fleet.until(&server, "failed over", |u| u.status.home != dc("a")).await;
+    let unit = fleet
+        .until(&server, "failed over", |u| u.status.home != dc("a"))
+        .await;
     assert_eq!(unit.status.epoch, Epoch(2));
     let failover = &operations(&server).await[0];
-    assert!(failover.status.events[0].reason.contains("stopped (killed)"), "{failover:?}");
+    assert!(
+        failover.status.events[0]
+            .reason
+            .contains("stopped (killed)"),
+        "{failover:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -116,11 +174,18 @@ async fn forced_promotion_needs_approval() {
     };
     let approve = async |name: &str, by: &str| {
         let path = format!("/v1/operations/{name}/approve");
-        server.request_as(&format!("operator/{by}"), Method::POST, &path).send().await.unwrap()
+        server
+            .request_as(&format!("operator/{by}"), Method::POST, &path)
+            .send()
+            .await
+            .unwrap()
     };
     let rejected = problem(send("b", "li").await).await;
     assert_eq!(rejected.code, Code::Rejected, "the home serves");
-    assert!(rejected.detail.starts_with("one-home: a is reporting"), "{rejected}");
+    assert!(
+        rejected.detail.starts_with("one-home: a is reporting"),
+        "{rejected}"
+    );
 
     // With two data centers lost, b cannot prove that it has every commit.
     fleet.alive = [dc("b")].into();
@@ -128,7 +193,10 @@ async fn forced_promotion_needs_approval() {
     let status: Status = loop {
         fleet.tick(&server).await;
         let status: Status = serde_json::from_value(server.get("/v1/status").await).unwrap();
-        if status.units[&UnitId::new(UNIT).unwrap()].waiting.contains("cannot be proven") {
+        if status.units[&UnitId::new(UNIT).unwrap()]
+            .waiting
+            .contains("cannot be proven")
+        {
             break status;
         }
         assert!(started.elapsed() < DEADLINE, "{status:#?}");
@@ -136,45 +204,93 @@ async fn forced_promotion_needs_approval() {
     let view = &status.units[&UnitId::new(UNIT).unwrap()];
     assert!(!view.rpo.automatic && !view.rpo.reason.is_empty());
     // The alerting metric agrees.
-    let metrics = server.request(Method::GET, "/metrics").send().await.unwrap().text().await.unwrap();
-    let automatic =
-        format!("dujiang_control_unit_failover_automatic{{name=\"{}\"}} 0", view.unit.metadata.name);
+    let metrics = server
+        .request(Method::GET, "/metrics")
+        .send()
+        .await
+        .unwrap()
+        .text()
+        .await
+        .unwrap();
+    let automatic = format!(
+        "dujiang_control_unit_failover_automatic{{name=\"{}\"}} 0",
+        view.unit.metadata.name
+    );
     assert!(metrics.lines().any(|line| line == automatic), "{metrics}");
     assert!(!view.replicas[&dc("c")].reporting && view.replicas[&dc("b")].reporting);
     assert!(!status.agents[&dc("a")].reporting);
 
     let detail = problem(send("c", "li").await).await.detail;
-    assert!(detail.starts_with("target-ready: c is unreachable"), "{detail}");
+    assert!(
+        detail.starts_with("target-ready: c is unreachable"),
+        "{detail}"
+    );
     let requested = send("b", "li").await;
-    assert_eq!(requested.status(), 202, "{}", requested.text().await.unwrap());
+    assert_eq!(
+        requested.status(),
+        202,
+        "{}",
+        requested.text().await.unwrap()
+    );
     let requested: Operation = requested.json().await.unwrap();
-    let missing = requested.status.approval.as_ref().unwrap().data_loss.as_ref().unwrap();
-    assert_eq!((requested.status.state, &missing.to), (OperationState::Awaiting, &dc("b")));
+    let missing = requested
+        .status
+        .approval
+        .as_ref()
+        .unwrap()
+        .data_loss
+        .as_ref()
+        .unwrap();
+    assert_eq!(
+        (requested.status.state, &missing.to),
+        (OperationState::Awaiting, &dc("b"))
+    );
     assert!(missing.reason.contains("may be missing"), "{missing:?}");
     fleet.tick(&server).await;
-    assert_eq!(problem(send("b", "wang").await).await.code, Code::Rejected, "one request at a time");
+    assert_eq!(
+        problem(send("b", "wang").await).await.code,
+        Code::Rejected,
+        "one request at a time"
+    );
     let own = problem(approve(&requested.metadata.name, "li").await).await;
     assert!(own.detail.contains("another operator"), "{own}");
     let home = operations(&server).await;
-    assert!(home.iter().all(|o| o.status.state != OperationState::Running), "nothing has begun");
+    assert!(
+        home.iter()
+            .all(|o| o.status.state != OperationState::Running),
+        "nothing has begun"
+    );
     fleet.tick(&server).await;
     let approved = approve(&requested.metadata.name, "wang").await;
     assert_eq!(approved.status(), 200, "{}", approved.text().await.unwrap());
     assert_eq!(
-        problem(approve(&requested.metadata.name, "zhao").await).await.code,
+        problem(approve(&requested.metadata.name, "zhao").await)
+            .await
+            .code,
         Code::Rejected,
         "it is approved already"
     );
-    let unit = fleet.until(&server, "forced", |u| u.status.home == dc("b")).await;
+    let unit = fleet
+        .until(&server, "forced", |u| u.status.home == dc("b"))
+        .await;
     assert_eq!(unit.status.forced, None, "the promotion clears the request");
-    let operation =
-        operations(&server).await.into_iter().find(|o| o.metadata.name == requested.metadata.name).unwrap();
+    let operation = operations(&server)
+        .await
+        .into_iter()
+        .find(|o| o.metadata.name == requested.metadata.name)
+        .unwrap();
     assert_eq!(
-        (operation.spec.requested_by.as_str(), operation.status.approval.unwrap().by.as_deref()),
+        (
+            operation.spec.requested_by.as_str(),
+            operation.status.approval.unwrap().by.as_deref()
+        ),
         ("li", Some("wang"))
     );
     let text = serde_json::to_string(&operation.status.events).unwrap();
-    assert!(text.contains("approved by wang") && text.contains("without proof"), "{text}");
+    assert!(
+        text.contains("approved by wang") && text.contains("without proof"),
+        "{text}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -183,19 +299,38 @@ async fn rejected_move_names_the_rule() {
     let mut fleet = serving(&server).await;
     let send = async |unit: &str, to: &str| {
         let body = json!({"type": "move", "params": {"unit": unit, "to": to}});
-        problem(server.request(Method::POST, "/v1/operations").json(&body).send().await.unwrap()).await
+        problem(
+            server
+                .request(Method::POST, "/v1/operations")
+                .json(&body)
+                .send()
+                .await
+                .unwrap(),
+        )
+        .await
     };
     assert_eq!(send("unit-9", "b").await.code, Code::NotFound);
     let home = send(UNIT, "a").await;
-    assert!(home.code == Code::Rejected && home.detail.contains("home is already"), "{home}");
+    assert!(
+        home.code == Code::Rejected && home.detail.contains("home is already"),
+        "{home}"
+    );
     assert!(send(UNIT, "z").await.detail.contains("no replica"));
 
     fleet.in_flight = 1;
     let name = request_move(&server, "b").await;
     let second = send(UNIT, "c").await;
-    assert!(second.code == Code::Rejected && second.detail.contains(&name), "{second}");
+    assert!(
+        second.code == Code::Rejected && second.detail.contains(&name),
+        "{second}"
+    );
     let failover = json!({"type": "failover", "params": {"unit": UNIT, "from": "a"}});
-    let rejected = server.request(Method::POST, "/v1/operations").json(&failover).send().await.unwrap();
+    let rejected = server
+        .request(Method::POST, "/v1/operations")
+        .json(&failover)
+        .send()
+        .await
+        .unwrap();
     assert_eq!(problem(rejected).await.code, Code::Rejected);
 }
 
@@ -205,17 +340,29 @@ async fn idempotency_key_replays_operation() {
     let mut fleet = serving(&server).await;
     let send = async |key: &str, to: &str| {
         let body = json!({"type": "move", "params": {"unit": UNIT, "to": to}});
-        let request =
-            server.request(Method::POST, "/v1/operations").header("idempotency-key", key).json(&body);
+        let request = server
+            .request(Method::POST, "/v1/operations")
+            .header("idempotency-key", key)
+            .json(&body);
         request.send().await.unwrap()
     };
     let first: Operation = send("k-1", "b").await.json().await.unwrap();
-    fleet.until(&server, "moved", |u| u.status.home == dc("b") && u.status.phase == Phase::Serving).await;
+    fleet
+        .until(&server, "moved", |u| {
+            u.status.home == dc("b") && u.status.phase == Phase::Serving
+        })
+        .await;
     let again = send("k-1", "b").await;
     assert_eq!(again.status(), 201);
     assert_eq!(again.headers()["idempotency-replayed"], "true");
-    assert_eq!(again.json::<Operation>().await.unwrap().metadata.name, first.metadata.name);
-    assert_eq!(problem(send("k-1", "c").await).await.code, Code::IdempotencyKeyReused);
+    assert_eq!(
+        again.json::<Operation>().await.unwrap().metadata.name,
+        first.metadata.name
+    );
+    assert_eq!(
+        problem(send("k-1", "c").await).await.code,
+        Code::IdempotencyKeyReused
+    );
     assert_eq!(operations(&server).await.len(), 1);
 }
 
@@ -229,7 +376,13 @@ async fn assert_consistent(server: &TestServer, fleet: &mut Fleet, name: &str) {
         OperationState::Succeeded => {
             assert_eq!(
                 seen,
-                ["requested", "holding for b", "sealing for b", "promoting (from a)", "serving"]
+                [
+                    "requested",
+                    "holding for b",
+                    "sealing for b",
+                    "promoting (from a)",
+                    "serving"
+                ]
             );
         }
         OperationState::Failed => assert_eq!(seen.last(), Some(&"failed"), "{operation:?}"),
@@ -256,7 +409,10 @@ async fn move_resumes_after_crash_at_each_step() {
             server.kill();
             server.restart().await;
         }
-        if matches!(now.status.state, OperationState::Succeeded | OperationState::Failed) {
+        if matches!(
+            now.status.state,
+            OperationState::Succeeded | OperationState::Failed
+        ) {
             break;
         }
         assert!(started.elapsed() < DEADLINE, "{now:?}");
@@ -282,10 +438,16 @@ async fn move_survives_periodic_crashes() {
                 server.restart().await;
             }
             let now = operation(&server, &name).await;
-            if matches!(now.status.state, OperationState::Succeeded | OperationState::Failed) {
+            if matches!(
+                now.status.state,
+                OperationState::Succeeded | OperationState::Failed
+            ) {
                 break;
             }
-            assert!(started.elapsed() < DEADLINE, "killed every {after}: {now:?}");
+            assert!(
+                started.elapsed() < DEADLINE,
+                "killed every {after}: {now:?}"
+            );
         }
         assert_consistent(&server, &mut fleet, &name).await;
     }
@@ -313,7 +475,10 @@ async fn failover_resumes_after_crash() {
         seen.sort_unstable();
         seen.dedup();
         assert_eq!(seen.len(), all, "{operation:?}");
-        assert!(matches!(operation.status.state, OperationState::Succeeded | OperationState::Failed));
+        assert!(matches!(
+            operation.status.state,
+            OperationState::Succeeded | OperationState::Failed
+        ));
     }
 }
 
@@ -326,15 +491,23 @@ async fn restart_waits_one_lease_before_electing() {
     fleet.alive.remove(&dc("a"));
     let started = Instant::now();
     server.restart().await;
-    fleet.until(&server, "electing", |u| u.status.epoch > Epoch(1)).await;
-    assert!(started.elapsed() > Duration::from_millis(Timing::FAST.lease_ms), "{:?}", started.elapsed());
+    fleet
+        .until(&server, "electing", |u| u.status.epoch > Epoch(1))
+        .await;
+    assert!(
+        started.elapsed() > Duration::from_millis(Timing::FAST.lease_ms),
+        "{:?}",
+        started.elapsed()
+    );
 }
 
 #[tokio::test]
 async fn grants_lease_while_all_other_work_is_blocked() {
     let server = TestServer::with_platform().await;
     let report = serving(&server).await.report_of(&dc("a"));
-    let request = client_as(&server.ca, "dc/a/agent").post(server.url("/v1/agents/a/report")).json(&report);
+    let request = client_as(&server.ca, "dc/a/agent")
+        .post(server.url("/v1/agents/a/report"))
+        .json(&report);
 
     let (sender, receiver) = std::sync::mpsc::channel();
     lease_thread::handle().spawn(async move {

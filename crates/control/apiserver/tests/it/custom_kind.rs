@@ -64,7 +64,11 @@ struct WorkerQuota;
 #[async_trait]
 impl AdmissionStep for WorkerQuota {
     async fn admit(&self, _app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
-        match request.new.as_ref().and_then(|new| new.spec["workers"].as_u64()) {
+        match request
+            .new
+            .as_ref()
+            .and_then(|new| new.spec["workers"].as_u64())
+        {
             Some(9..) => Err(ApiError::new(Code::Rejected, "worker quota exceeded")),
             _ => Ok(()),
         }
@@ -101,21 +105,45 @@ async fn send(server: &TestServer, method: Method, path: &str) -> Response {
 #[tokio::test]
 async fn has_crud_discovery_schemas_and_audit() {
     let server = start().await;
-    let created = server.put(PATH, &queue(2, &json!({"uid": "forged", "generation": 7}))).await;
-    assert_eq!((&created["spec"]["workers"], &created["metadata"]["generation"]), (&json!(2), &json!(1)));
-    assert_ne!(created["metadata"]["uid"], "forged");
-    assert_eq!(server.put(PATH, &server.get(PATH).await).await, created, "a round trip changes nothing");
+    let created = server
+        .put(PATH, &queue(2, &json!({"uid": "forged", "generation": 7})))
+        .await;
     assert_eq!(
-        server.put(PATH, &queue(2, &json!({"labels": {"a": "b"}}))).await["metadata"]["generation"],
+        (
+            &created["spec"]["workers"],
+            &created["metadata"]["generation"]
+        ),
+        (&json!(2), &json!(1))
+    );
+    assert_ne!(created["metadata"]["uid"], "forged");
+    assert_eq!(
+        server.put(PATH, &server.get(PATH).await).await,
+        created,
+        "a round trip changes nothing"
+    );
+    assert_eq!(
+        server
+            .put(PATH, &queue(2, &json!({"labels": {"a": "b"}})))
+            .await["metadata"]["generation"],
         1
     );
     let updated = &server.put(PATH, &queue(3, &json!({}))).await["metadata"];
-    assert_eq!((&updated["generation"], &updated["uid"]), (&json!(2), &created["metadata"]["uid"]));
-    assert_eq!(server.get("/v1/audit").await["items"][0]["after"]["queues/orders"]["spec"]["partitions"], 3);
+    assert_eq!(
+        (&updated["generation"], &updated["uid"]),
+        (&json!(2), &created["metadata"]["uid"])
+    );
+    assert_eq!(
+        server.get("/v1/audit").await["items"][0]["after"]["queues/orders"]["spec"]["partitions"],
+        3
+    );
     assert_eq!(send(&server, Method::DELETE, PATH).await.status(), 204);
 
-    let discovery: Discovery = serde_json::from_value(server.get("/v1/api-resources").await).unwrap();
-    assert_eq!(discovery.find("queue").unwrap().columns[0].cell(&created), "2");
+    let discovery: Discovery =
+        serde_json::from_value(server.get("/v1/api-resources").await).unwrap();
+    assert_eq!(
+        discovery.find("queue").unwrap().columns[0].cell(&created),
+        "2"
+    );
     assert_eq!(
         server.get("/v1/schemas/queues").await["$defs"]["QueueSpec"]["required"],
         json!(["partitions"])
@@ -131,12 +159,20 @@ async fn runs_admission_steps_in_order() {
         (queue(1, &json!({"name": "other"})), "metadata.name"),
         (queue(1, &json!({"lables": {}})), "metadata.lables"),
         (json!({"kind": "Unit", "spec": {}}), "kind"),
-        (json!({"spec": {"partitions": 1, "consumer": "missing"}}), "spec.consumer"),
+        (
+            json!({"spec": {"partitions": 1, "consumer": "missing"}}),
+            "spec.consumer",
+        ),
     ] {
-        assert_eq!(problem(server.try_put(PATH, &document).await).await.errors[0].field, field);
+        assert_eq!(
+            problem(server.try_put(PATH, &document).await).await.errors[0].field,
+            field
+        );
     }
     assert_eq!(
-        problem(server.try_put(PATH, &queue(9, &json!({}))).await).await.detail,
+        problem(server.try_put(PATH, &queue(9, &json!({}))).await)
+            .await
+            .detail,
         "worker quota exceeded"
     );
 }
@@ -148,12 +184,27 @@ async fn dry_run_stores_nothing() {
     let before = server.get("/v1/queues").await["items"].take();
     let (dry_run, update) = (format!("{PATH}?dry_run=true"), queue(2, &json!({})));
     assert_eq!(server.put(&dry_run, &update).await["spec"]["workers"], 2);
-    assert_eq!(server.try_put("/v1/queues/new?dry_run=true", &update).await.status(), 201);
+    assert_eq!(
+        server
+            .try_put("/v1/queues/new?dry_run=true", &update)
+            .await
+            .status(),
+        201
+    );
     assert_eq!(send(&server, Method::DELETE, &dry_run).await.status(), 204);
     assert_eq!(server.get("/v1/queues").await["items"], before);
-    assert_eq!(server.try_put(&dry_run, &queue(9, &json!({}))).await.status(), 409);
     assert_eq!(
-        server.try_put(&format!("{PATH}?dryRun=true"), &update).await.status(),
+        server
+            .try_put(&dry_run, &queue(9, &json!({})))
+            .await
+            .status(),
+        409
+    );
+    assert_eq!(
+        server
+            .try_put(&format!("{PATH}?dryRun=true"), &update)
+            .await
+            .status(),
         400,
         "a typo must not write"
     );
@@ -163,24 +214,39 @@ async fn dry_run_stores_nothing() {
 async fn selects_by_label() {
     let server = start().await;
     let label = async |name: &str, tier: &str| {
-        server.put(&format!("/v1/queues/{name}"), &queue(1, &json!({"labels": {"tier": tier}}))).await
+        server
+            .put(
+                &format!("/v1/queues/{name}"),
+                &queue(1, &json!({"labels": {"tier": tier}})),
+            )
+            .await
     };
-    let (a, _, c) = (label("a", "gold").await, label("b", "tin").await, label("c", "gold").await);
+    let (a, _, c) = (
+        label("a", "gold").await,
+        label("b", "tin").await,
+        label("c", "gold").await,
+    );
     let first = server.get("/v1/queues?selector=tier=gold&limit=1").await;
-    let last = server.get("/v1/queues?selector=tier=gold&limit=1&after=a").await;
+    let last = server
+        .get("/v1/queues?selector=tier=gold&limit=1&after=a")
+        .await;
     assert_eq!(
         json!([first["items"], first["next"], last["items"], last["next"]]),
         json!([[a], "a", [c], null])
     );
 
     let mut watch =
-        Reader::open(server.request(Method::GET, "/v1/watch?kinds=queues&selector=tier=gold")).await;
+        Reader::open(server.request(Method::GET, "/v1/watch?kinds=queues&selector=tier=gold"))
+            .await;
     assert_eq!(watch.next().await.unwrap().data["items"], json!([a, c]));
     for name in ["b", "d", "a"] {
         label(name, "lead").await;
     }
     let left = watch.next().await.unwrap();
-    assert_eq!((left.name.as_str(), &left.data["name"]), ("delete", &json!("a")));
+    assert_eq!(
+        (left.name.as_str(), &left.data["name"]),
+        ("delete", &json!("a"))
+    );
     assert_eq!(label("b", "gold").await, watch.next().await.unwrap().data);
 }
 
@@ -189,17 +255,39 @@ async fn references_owners_and_finalizers_delay_deletion() {
     let server = start().await;
     let parent = "/v1/applications/shop";
     let uid = &server.get(parent).await["metadata"]["uid"];
-    let owned_by =
-        |uid: &Value| queue(1, &json!({"owners": [{"kind": "Application", "name": "shop", "uid": uid}]}));
-    assert_eq!(server.try_put(PATH, &owned_by(&json!("stale"))).await.status(), 400);
-    for dependent in [json!({"spec": {"partitions": 1, "consumer": "shop"}}), owned_by(uid)] {
+    let owned_by = |uid: &Value| {
+        queue(
+            1,
+            &json!({"owners": [{"kind": "Application", "name": "shop", "uid": uid}]}),
+        )
+    };
+    assert_eq!(
+        server
+            .try_put(PATH, &owned_by(&json!("stale")))
+            .await
+            .status(),
+        400
+    );
+    for dependent in [
+        json!({"spec": {"partitions": 1, "consumer": "shop"}}),
+        owned_by(uid),
+    ] {
         server.put(PATH, &dependent).await;
-        assert!(problem(send(&server, Method::DELETE, parent).await).await.detail.contains("queues/orders"));
+        assert!(
+            problem(send(&server, Method::DELETE, parent).await)
+                .await
+                .detail
+                .contains("queues/orders")
+        );
     }
-    server.put(PATH, &queue(1, &json!({"finalizers": ["drain"]}))).await;
+    server
+        .put(PATH, &queue(1, &json!({"finalizers": ["drain"]})))
+        .await;
     assert_eq!(send(&server, Method::DELETE, PATH).await.status(), 200);
     assert!(server.get(PATH).await["metadata"]["deleted_at"].is_string());
-    server.put(PATH, &queue(1, &json!({"finalizers": []}))).await;
+    server
+        .put(PATH, &queue(1, &json!({"finalizers": []})))
+        .await;
     assert_eq!(send(&server, Method::GET, PATH).await.status(), 404);
     assert_eq!(send(&server, Method::DELETE, parent).await.status(), 204);
 }
@@ -210,18 +298,38 @@ async fn is_restricted_by_default() {
     server.put(PATH, &queue(1, &json!({}))).await;
     let console = server.open_console().await;
     let operator = signed_in(&server, console, "li", &["operator"]).await;
-    let requests =
-        |path| [operator.request(Method::GET, path), server.request_as("dc/a/agent", Method::GET, path)];
-    for request in [PATH, "/v1/queues", "/v1/watch?kinds=queues"].into_iter().flat_map(requests) {
+    let requests = |path| {
+        [
+            operator.request(Method::GET, path),
+            server.request_as("dc/a/agent", Method::GET, path),
+        ]
+    };
+    for request in [PATH, "/v1/queues", "/v1/watch?kinds=queues"]
+        .into_iter()
+        .flat_map(requests)
+    {
         assert_eq!(request.send().await.unwrap().status(), 403);
     }
     for request in requests("/v1/watch") {
-        let snapshot = Reader::open(request).await.next().await.unwrap().data.to_string();
+        let snapshot = Reader::open(request)
+            .await
+            .next()
+            .await
+            .unwrap()
+            .data
+            .to_string();
         assert!(
-            snapshot.contains("DataCenter") && !snapshot.contains("Queue") && !snapshot.contains("argon2")
+            snapshot.contains("DataCenter")
+                && !snapshot.contains("Queue")
+                && !snapshot.contains("argon2")
         );
     }
-    assert_eq!(send(&server, Method::GET, "/v1/watch?kinds=users").await.status(), 400);
+    assert_eq!(
+        send(&server, Method::GET, "/v1/watch?kinds=users")
+            .await
+            .status(),
+        400
+    );
     assert_eq!(
         send(&server, Method::GET, "/v1/%75sers/li").await.status(),
         404,
@@ -240,15 +348,25 @@ async fn reads_only_related_kinds() {
     // The operation runner cannot be omitted.
     let listed = || {
         let prefixes = std::mem::take(&mut *server.listed_prefixes.lock().unwrap());
-        prefixes.into_iter().filter(|prefix| prefix != "operations/").collect::<Vec<_>>()
+        prefixes
+            .into_iter()
+            .filter(|prefix| prefix != "operations/")
+            .collect::<Vec<_>>()
     };
     listed();
     server.put(PATH, &queue(1, &json!({}))).await;
     assert_eq!(listed(), ["applications/"]);
     server.put("/v1/applications/shop", &application()).await;
-    assert_eq!(listed(), ["datacenters/", "applications/", "units/", "apis/"]);
+    assert_eq!(
+        listed(),
+        ["datacenters/", "applications/", "units/", "apis/"]
+    );
     Reader::open(server.request(Method::GET, "/v1/watch?kinds=queues,units")).await;
     assert_eq!(listed(), ["queues/", "units/"]);
     assert_eq!(send(&server, Method::DELETE, PATH).await.status(), 204);
-    assert_eq!(listed(), ["users/"], "only the approval step lists anything");
+    assert_eq!(
+        listed(),
+        ["users/"],
+        "only the approval step lists anything"
+    );
 }

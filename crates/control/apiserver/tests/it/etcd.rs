@@ -31,7 +31,12 @@ impl Etcd {
     async fn start() -> Self {
         let ports = [free_port(), free_port()];
         let dir = tempfile::tempdir().unwrap();
-        let mut etcd = Self { ca: TestCa::default(), dir, ports, child: None };
+        let mut etcd = Self {
+            ca: TestCa::default(),
+            dir,
+            ports,
+            child: None,
+        };
         etcd.restart().await;
         etcd
     }
@@ -46,15 +51,31 @@ impl Etcd {
     }
 
     async fn restart(&mut self) {
-        let (client, peer) = (self.endpoint(), format!("https://127.0.0.1:{}", self.ports[1]));
-        let (own, client_identity) = (self.dir.path().join("store.pem"), self.ca.identity("control"));
+        let (client, peer) = (
+            self.endpoint(),
+            format!("https://127.0.0.1:{}", self.ports[1]),
+        );
+        let (own, client_identity) = (
+            self.dir.path().join("store.pem"),
+            self.ca.identity("control"),
+        );
         self.ca.bundle("dc/a/store").write(&own).unwrap();
         let child = Command::new(PROGRAM)
             .args(["--name", "one", "--log-level", "error"])
             .arg("--data-dir")
             .arg(self.dir.path().join("data"))
-            .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
+            .args([
+                "--listen-client-urls",
+                &client,
+                "--advertise-client-urls",
+                &client,
+            ])
+            .args([
+                "--listen-peer-urls",
+                &peer,
+                "--initial-advertise-peer-urls",
+                &peer,
+            ])
             .args(["--initial-cluster", &format!("one={peer}")])
             .args(EtcdFiles::of(&own).unwrap().member_options())
             .stdout(Stdio::null())
@@ -63,7 +84,10 @@ impl Etcd {
             .expect("etcd; install it with: apt-get install etcd-server");
         self.child = Some(child);
         let started = Instant::now();
-        while EtcdStore::connect(&[client.as_str()], &client_identity).await.is_err() {
+        while EtcdStore::connect(&[client.as_str()], &client_identity)
+            .await
+            .is_err()
+        {
             assert!(started.elapsed() < DEADLINE, "etcd did not start");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -90,13 +114,24 @@ async fn move_survives_server_crash() {
     server.make_platform().await;
     let mut fleet = serving(&server).await;
     let name = request_move(&server, "b").await;
-    fleet.until(&server, "moving", |u| u.status.phase != Phase::Serving || u.status.home == dc("b")).await;
+    fleet
+        .until(&server, "moving", |u| {
+            u.status.phase != Phase::Serving || u.status.home == dc("b")
+        })
+        .await;
     server.kill();
     server.restart().await;
     let unit = fleet.until_served(&server).await;
     let operation = operation(&server, &name).await;
-    assert_eq!(unit.status.home == dc("b"), operation.status.state == OperationState::Succeeded);
-    let gone = server.request(Method::GET, "/v1/watch?from=1000000").send().await.unwrap();
+    assert_eq!(
+        unit.status.home == dc("b"),
+        operation.status.state == OperationState::Succeeded
+    );
+    let gone = server
+        .request(Method::GET, "/v1/watch?from=1000000")
+        .send()
+        .await
+        .unwrap();
     assert_eq!(problem(gone).await.code, Code::Compacted);
 }
 
@@ -106,11 +141,21 @@ async fn recovers_from_etcd_outage() {
     let server = etcd.server().await;
     server.make_platform().await;
     let mut tables = Reader::open(server.request(Method::GET, "/v1/routing/watch")).await;
-    assert_eq!(tables.next().await.unwrap().data["mesh"]["a"], "127.0.11.1:7200");
+    assert_eq!(
+        tables.next().await.unwrap().data["mesh"]["a"],
+        "127.0.11.1:7200"
+    );
     etcd.kill();
     let rejected = problem(server.try_put("/v1/datacenters/d", &data_center(14)).await).await;
-    let expected = [Code::StoreUnavailable, Code::OutcomeUnknown, Code::NotLeader];
-    assert!(expected.contains(&rejected.platform_code().unwrap()), "{rejected}");
+    let expected = [
+        Code::StoreUnavailable,
+        Code::OutcomeUnknown,
+        Code::NotLeader,
+    ];
+    assert!(
+        expected.contains(&rejected.platform_code().unwrap()),
+        "{rejected}"
+    );
     let unready = problem(server.request(Method::GET, "/readyz").send().await.unwrap()).await;
     assert_eq!(unready.code, Code::StoreUnavailable);
     assert_eq!(
@@ -120,19 +165,28 @@ async fn recovers_from_etcd_outage() {
     );
     etcd.restart().await;
     let again = async {
-        while !server.try_put("/v1/datacenters/d", &data_center(14)).await.status().is_success() {
+        while !server
+            .try_put("/v1/datacenters/d", &data_center(14))
+            .await
+            .status()
+            .is_success()
+        {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
     tokio::time::timeout(DEADLINE, again).await.unwrap();
-    server.put("/v1/hosts/d", &host("d", "127.0.14.1", false)).await;
+    server
+        .put("/v1/hosts/d", &host("d", "127.0.14.1", false))
+        .await;
     // The watch may have been closed during the outage, and writes may recover before the cache does.
     let actual = async {
         loop {
             match tables.next().await {
                 Some(next) if next.data["mesh"]["d"] == "127.0.14.1:7200" => return,
                 Some(_) => {}
-                None => tables = Reader::open(server.request(Method::GET, "/v1/routing/watch")).await,
+                None => {
+                    tables = Reader::open(server.request(Method::GET, "/v1/routing/watch")).await
+                }
             }
         }
     };
@@ -156,21 +210,39 @@ async fn follower_takes_over_from_dead_leader() {
     assert_eq!(units.next().await.unwrap().name, "snapshot");
     let started = Instant::now();
     while second.get("/v1/status").await["units"]["unit-1"]["replicas"]["a"]["reporting"] != true {
-        assert!(started.elapsed() < DEADLINE, "the follower does not show the reports");
+        assert!(
+            started.elapsed() < DEADLINE,
+            "the follower does not show the reports"
+        );
         fleet.tick(&second).await;
-        assert!(fleet.leases.is_empty(), "a follower granted a lease: {:?}", fleet.leases);
+        assert!(
+            fleet.leases.is_empty(),
+            "a follower granted a lease: {:?}",
+            fleet.leases
+        );
     }
 
     first.kill();
     second.wait_for_leadership().await;
     assert_eq!(second.get("/v1/status").await["leader"], "second");
     let unit = fleet.until_served(&second).await;
-    assert_eq!(unit.status.home, dc("a"), "a leader change must not move the unit");
+    assert_eq!(
+        unit.status.home,
+        dc("a"),
+        "a leader change must not move the unit"
+    );
     second.put("/v1/datacenters/d", &data_center(14)).await;
     fleet.tick(&second).await;
     let name = request_move(&second, "b").await;
-    fleet.until(&second, "at b", |u| u.status.phase == Phase::Serving && u.status.home == dc("b")).await;
-    assert_eq!(operation(&second, &name).await.status.state, OperationState::Succeeded);
+    fleet
+        .until(&second, "at b", |u| {
+            u.status.phase == Phase::Serving && u.status.home == dc("b")
+        })
+        .await;
+    assert_eq!(
+        operation(&second, &name).await.status.state,
+        OperationState::Succeeded
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -182,25 +254,62 @@ async fn follower_forwards_session_writes() {
     first.kill();
     leader.wait_for_leadership().await;
     leader.put("/v1/datacenters/home", &data_center(0)).await;
-    leader.put("/v1/hosts/home", &host("home", "127.0.0.1", true)).await;
+    leader
+        .put("/v1/hosts/home", &host("home", "127.0.0.1", true))
+        .await;
     leader.put("/v1/datacenters/b", &data_center(12)).await;
     let console = leader.open_console().await;
     let li = signed_in(&leader, console, "li", &["operator"]).await;
 
     let mut other = leader.another("b").await;
     let li = li.on_server(other.open_console().await);
-    assert_eq!(li.get("/v1/status").await, 200, "the session is in the store");
-    let forged = li.forged(Method::POST, "/v1/operations").json(&drain_of("b")).send().await.unwrap();
+    assert_eq!(
+        li.get("/v1/status").await,
+        200,
+        "the session is in the store"
+    );
+    let forged = li
+        .forged(Method::POST, "/v1/operations")
+        .json(&drain_of("b"))
+        .send()
+        .await
+        .unwrap();
     assert_eq!(problem(forged).await.code, Code::CsrfMissing);
-    let drained = li.request(Method::POST, "/v1/operations").json(&drain_of("b")).send().await.unwrap();
+    let drained = li
+        .request(Method::POST, "/v1/operations")
+        .json(&drain_of("b"))
+        .send()
+        .await
+        .unwrap();
     assert_eq!(drained.status(), 201, "{}", drained.text().await.unwrap());
-    let rejected = li.request(Method::POST, "/v1/operations").json(&drain_of("home")).send().await.unwrap();
-    assert_eq!(problem(rejected).await.code, Code::Rejected, "the leader's error is passed through");
+    let rejected = li
+        .request(Method::POST, "/v1/operations")
+        .json(&drain_of("home"))
+        .send()
+        .await
+        .unwrap();
+    assert_eq!(
+        problem(rejected).await.code,
+        Code::Rejected,
+        "the leader's error is passed through"
+    );
     assert!(!other.is_leader().await);
     // Both servers append to one audit chain.
-    assert_eq!(li.request(Method::DELETE, "/v1/session").send().await.unwrap().status(), 204);
+    assert_eq!(
+        li.request(Method::DELETE, "/v1/session")
+            .send()
+            .await
+            .unwrap()
+            .status(),
+        204
+    );
     let entries = other.get("/v1/audit?user=li&limit=4").await;
-    let actual = |n: usize| format!("{} {}", entries["items"][n]["object"], entries["items"][n]["result"]);
+    let actual = |n: usize| {
+        format!(
+            "{} {}",
+            entries["items"][n]["object"], entries["items"][n]["result"]
+        )
+    };
     assert_eq!(actual(0), r#""session" "done""#);
     assert_eq!(actual(1), r#""datacenters/home" "operation.rejected""#);
     assert_eq!(actual(2), r#""datacenters/b" "done""#);

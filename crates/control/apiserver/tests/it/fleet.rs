@@ -51,19 +51,28 @@ impl Fleet {
 
     /// Sends a report from every live agent and gateway, tolerating an unreachable server.
     pub(crate) async fn tick(&mut self, server: &TestServer) {
-        let Ok(response) = server.request(Method::GET, &format!("/v1/units/{UNIT}")).send().await else {
+        let Ok(response) = server
+            .request(Method::GET, &format!("/v1/units/{UNIT}"))
+            .send()
+            .await
+        else {
             return;
         };
         if let Ok(unit) = response.json::<Unit>().await {
             self.seen = Some(unit);
         }
-        let Some(unit) = self.seen.clone() else { return };
+        let Some(unit) = self.seen.clone() else {
+            return;
+        };
         self.sequence += 1;
         for dc in self.alive.clone() {
             let report = self.report(&dc, &unit);
             let sent_at = Instant::now();
-            let sent =
-                server.request(Method::POST, &format!("/v1/agents/{dc}/report")).json(&report).send().await;
+            let sent = server
+                .request(Method::POST, &format!("/v1/agents/{dc}/report"))
+                .json(&report)
+                .send()
+                .await;
             if let Ok(response) = sent
                 && let Ok(reply) = response.json::<AgentReply>().await
             {
@@ -80,8 +89,12 @@ impl Fleet {
     }
 
     async fn gateway(&self, server: &TestServer, dc: &DcId) {
-        let Ok(response) = server.request(Method::GET, "/v1/routing").send().await else { return };
-        let Ok(table) = response.json::<dujiang_routing::RoutingTable>().await else { return };
+        let Ok(response) = server.request(Method::GET, "/v1/routing").send().await else {
+            return;
+        };
+        let Ok(table) = response.json::<dujiang_routing::RoutingTable>().await else {
+            return;
+        };
         let in_flight = BTreeMap::from([(UnitId::new(UNIT).unwrap(), self.in_flight)]);
         let report = GatewayReport {
             canaries: BTreeMap::new(),
@@ -92,7 +105,13 @@ impl Fleet {
             requests: BTreeMap::new(),
         };
         let path = format!("/v1/gateways/{dc}/report");
-        drop(server.request(Method::POST, &path).json(&GatewayReportRequest { report }).send().await);
+        drop(
+            server
+                .request(Method::POST, &path)
+                .json(&GatewayReportRequest { report })
+                .send()
+                .await,
+        );
     }
 
     /// The next report of an agent, which the caller sends.
@@ -113,10 +132,15 @@ impl Fleet {
         let report = ReplicaReport {
             revision: unit.metadata.revision,
             epoch_seen: unit.status.epoch,
-            data: DataState::Present { primary_epoch: self.primary_epoch.get(dc).copied() },
+            data: DataState::Present {
+                primary_epoch: self.primary_epoch.get(dc).copied(),
+            },
             health: ReplicaHealth::default(),
             state,
-            position: Some(Position { timeline: 1, flushed: Lsn(200) }),
+            position: Some(Position {
+                timeline: 1,
+                flushed: Lsn(200),
+            }),
             replayed: Some(Lsn(200)),
             promised_ms: 0,
             note: String::new(),
@@ -142,21 +166,36 @@ impl Fleet {
         let status = &unit.status;
         let at_home = status.home == *dc;
         match &status.phase {
-            Phase::Electing => ReplicaState::Detached { epoch: status.epoch },
-            Phase::Sealing { .. } if at_home => {
-                ReplicaState::Stopped { sealed: Some(Position { timeline: 1, flushed: Lsn(100) }) }
-            }
+            Phase::Electing => ReplicaState::Detached {
+                epoch: status.epoch,
+            },
+            Phase::Sealing { .. } if at_home => ReplicaState::Stopped {
+                sealed: Some(Position {
+                    timeline: 1,
+                    flushed: Lsn(100),
+                }),
+            },
             _ if at_home => {
-                let standby = StandbyReport { streaming: true, flushed: Lsn(200), lag_bytes: 0 };
+                let standby = StandbyReport {
+                    streaming: true,
+                    flushed: Lsn(200),
+                    lag_bytes: 0,
+                };
                 let others = self.alive.iter().filter(|other| *other != dc);
                 ReplicaState::Primary {
                     epoch: status.epoch,
                     open: true,
                     confirmed: status.desired_set().cloned(),
-                    standbys: others.map(|other| (other.clone(), standby.clone())).collect(),
+                    standbys: others
+                        .map(|other| (other.clone(), standby.clone()))
+                        .collect(),
                 }
             }
-            _ => ReplicaState::Following { from: status.home.clone(), epoch: status.epoch, streaming: true },
+            _ => ReplicaState::Following {
+                from: status.home.clone(),
+                epoch: status.epoch,
+                streaming: true,
+            },
         }
     }
 
@@ -173,7 +212,11 @@ impl Fleet {
             if let Some(unit) = self.seen.as_ref().filter(|unit| condition(unit)) {
                 return unit.clone();
             }
-            assert!(started.elapsed() < DEADLINE, "never {what}; last seen: {:#?}", self.seen);
+            assert!(
+                started.elapsed() < DEADLINE,
+                "never {what}; last seen: {:#?}",
+                self.seen
+            );
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
@@ -191,7 +234,12 @@ impl Fleet {
 
 /// Creates the unit and waits until it is serving.
 pub(crate) async fn serving(server: &TestServer) -> Fleet {
-    server.put(&format!("/v1/units/{UNIT}"), &unit("0-16383", 5401, "synchronous")).await;
+    server
+        .put(
+            &format!("/v1/units/{UNIT}"),
+            &unit("0-16383", 5401, "synchronous"),
+        )
+        .await;
     let mut fleet = Fleet::new();
     fleet.until_served(server).await;
     fleet
@@ -200,7 +248,12 @@ pub(crate) async fn serving(server: &TestServer) -> Fleet {
 /// Requests a move and returns the operation's name.
 pub(crate) async fn request_move(server: &TestServer, to: &str) -> String {
     let body = json!({"type": "move", "params": {"unit": UNIT, "to": to}});
-    let response = server.request(Method::POST, "/v1/operations").json(&body).send().await.unwrap();
+    let response = server
+        .request(Method::POST, "/v1/operations")
+        .json(&body)
+        .send()
+        .await
+        .unwrap();
     assert_eq!(response.status(), 201, "{}", response.text().await.unwrap());
     response.json::<Operation>().await.unwrap().metadata.name
 }

@@ -40,13 +40,33 @@ fn with_cluster(scenario: impl AsyncFnOnce(Cloud) + Send) {
     let dir = directory.path();
     run(Command::new(SCRIPT).arg("image").arg(dir.join("image.tar")));
     let mut command = Command::new(SCRIPT);
-    command.args(["isolated", "--members", "2"]).arg(dir).args(["sh", "-c", "echo ready; cat"]);
-    let mut host = PrivateHost(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
-    assert_eq!(BufReader::new(host.0.stdout.take().unwrap()).lines().next().unwrap().unwrap(), "ready");
+    command
+        .args(["isolated", "--members", "2"])
+        .arg(dir)
+        .args(["sh", "-c", "echo ready; cat"]);
+    let mut host = PrivateHost(
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap(),
+    );
+    assert_eq!(
+        BufReader::new(host.0.stdout.take().unwrap())
+            .lines()
+            .next()
+            .unwrap()
+            .unwrap(),
+        "ready"
+    );
     let pid = std::fs::read_to_string(dir.join("pid")).unwrap();
     // The runtime's threads inherit this thread's namespace.
     let thread = || {
-        setns(File::open(format!("/proc/{}/ns/net", pid.trim())).unwrap(), CloneFlags::CLONE_NEWNET).unwrap();
+        setns(
+            File::open(format!("/proc/{}/ns/net", pid.trim())).unwrap(),
+            CloneFlags::CLONE_NEWNET,
+        )
+        .unwrap();
         tokio::runtime::Runtime::new()
             .unwrap()
             .block_on(Box::pin(async { scenario(Cloud::start(dir).await).await }));
@@ -61,24 +81,44 @@ struct Cloud {
 
 impl Cloud {
     async fn start(dir: &Path) -> Self {
-        let cloud = Self { server: TestServer::with_platform().await, dir: dir.to_owned() };
+        let cloud = Self {
+            server: TestServer::with_platform().await,
+            dir: dir.to_owned(),
+        };
         make_cloud(&cloud.server).await;
-        let certificate = cloud.server.request(Method::GET, "/v1/engine-certificate").send().await.unwrap();
+        let certificate = cloud
+            .server
+            .request(Method::GET, "/v1/engine-certificate")
+            .send()
+            .await
+            .unwrap();
         std::fs::write(dir.join("client.crt"), certificate.text().await.unwrap()).unwrap();
-        cloud.incus(&["config", "trust", "add-certificate", dir.join("client.crt").to_str().unwrap()]);
+        cloud.incus(&[
+            "config",
+            "trust",
+            "add-certificate",
+            dir.join("client.crt").to_str().unwrap(),
+        ]);
         let fingerprint = cloud.query("/1.0")["environment"]["certificate_fingerprint"].take();
         for (index, zone) in ["dev-test", "internal"].into_iter().enumerate() {
             let incus = json!({"url": URL, "fingerprint": fingerprint, "storage_pool": "dujiang", "vxlan_interface": "eth0"});
             let (range, share) = (format!("10.{}.0.0/16", 201 + index), [80, 20][index]);
             let pool = json!({"zone": zone, "data_center": "a", "address_range": range, "share_percent": share, "cpu_overcommit": 16, "incus": incus});
             cloud.apply(&format!("pools/{zone}"), pool).await;
-            assert_eq!(cloud.upload(&format!("images/linux/content?pool={zone}"), cloud.image()).await, 204);
+            assert_eq!(
+                cloud
+                    .upload(&format!("images/linux/content?pool={zone}"), cloud.image())
+                    .await,
+                204
+            );
         }
         cloud
     }
 
     fn incus(&self, args: &[&str]) -> String {
-        run(Command::new("incus").env("INCUS_DIR", self.dir.join("node1")).args(args))
+        run(Command::new("incus")
+            .env("INCUS_DIR", self.dir.join("node1"))
+            .args(args))
     }
 
     fn query(&self, path: &str) -> Value {
@@ -102,36 +142,51 @@ impl Cloud {
 
     /// Writes a resource and waits until it is ready.
     async fn apply(&self, key: &str, spec: Value) -> Value {
-        self.server.put(&format!("/v1/{key}"), &Value::from_iter([("spec", spec)])).await;
+        self.server
+            .put(&format!("/v1/{key}"), &Value::from_iter([("spec", spec)]))
+            .await;
         self.wait(key, "/status/conditions/0/status", "True").await
     }
 
     async fn wait(&self, key: &str, pointer: &str, expected: &str) -> Value {
         self.server
-            .wait_for(&format!("/v1/{key}"), |it| it.pointer(pointer).is_some_and(|value| value == expected))
+            .wait_for(&format!("/v1/{key}"), |it| {
+                it.pointer(pointer).is_some_and(|value| value == expected)
+            })
             .await
     }
 
     async fn machine(&self, name: &str, flavor: &str, power: &str) -> Value {
-        self.apply(&format!("machines/{name}"), json!({"flavor": flavor, "image": "linux", "power": power}))
-            .await
+        self.apply(
+            &format!("machines/{name}"),
+            json!({"flavor": flavor, "image": "linux", "power": power}),
+        )
+        .await
     }
 
     /// Creates a machine and returns its address once it has configured it.
     async fn booted(&self, name: &str) -> String {
-        let address =
-            self.machine(name, "small", "running").await["status"]["address"].as_str().unwrap().to_owned();
+        let address = self.machine(name, "small", "running").await["status"]["address"]
+            .as_str()
+            .unwrap()
+            .to_owned();
         self.wait_for_address(name).await;
         address
     }
 
     async fn wait_for_address(&self, name: &str) {
-        assert!(self.shell(name, "until ip route | grep -q default; do sleep 0.1; done").await.is_some());
+        assert!(
+            self.shell(name, "until ip route | grep -q default; do sleep 0.1; done")
+                .await
+                .is_some()
+        );
     }
 
     /// The output of a script, or `None` if it fails.
     async fn shell(&self, name: &str, script: &str) -> Option<String> {
-        let request = self.server.request(Method::POST, &format!("/v1/machines/{name}/exec"));
+        let request = self
+            .server
+            .request(Method::POST, &format!("/v1/machines/{name}/exec"));
         let result: Value = request
             .json(&json!({"command": ["sh", "-c", script]}))
             .send()
@@ -140,33 +195,55 @@ impl Cloud {
             .json()
             .await
             .unwrap();
-        (result["exit_code"].as_i64().unwrap_or_else(|| panic!("{result}")) == 0)
+        (result["exit_code"]
+            .as_i64()
+            .unwrap_or_else(|| panic!("{result}"))
+            == 0)
             .then(|| result["stdout"].as_str().unwrap().trim().to_owned())
     }
 
     async fn connects(&self, from: &str, address: &str, port: u16) -> bool {
-        self.shell(from, &format!("nc -w 2 {address} {port} </dev/null")).await.is_some()
+        self.shell(from, &format!("nc -w 2 {address} {port} </dev/null"))
+            .await
+            .is_some()
     }
 
     async fn delete(&self, key: &str) -> u16 {
-        self.server.request(Method::DELETE, &format!("/v1/{key}")).send().await.unwrap().status().as_u16()
+        self.server
+            .request(Method::DELETE, &format!("/v1/{key}"))
+            .send()
+            .await
+            .unwrap()
+            .status()
+            .as_u16()
     }
 
     async fn request(&self, kind: &str, params: Value) -> reqwest::Response {
         let body = Value::from_iter([("type", json!(kind)), ("params", params)]);
-        self.server.request(Method::POST, "/v1/operations").json(&body).send().await.unwrap()
+        self.server
+            .request(Method::POST, "/v1/operations")
+            .json(&body)
+            .send()
+            .await
+            .unwrap()
     }
 
     async fn finish(&self, response: reqwest::Response) {
         let operation: Value = response.json().await.unwrap();
-        let name = operation["metadata"]["name"].as_str().unwrap_or_else(|| panic!("{operation}"));
-        self.wait(&format!("operations/{name}"), "/status/state", "succeeded").await;
+        let name = operation["metadata"]["name"]
+            .as_str()
+            .unwrap_or_else(|| panic!("{operation}"));
+        self.wait(&format!("operations/{name}"), "/status/state", "succeeded")
+            .await;
     }
 
     /// Waits until the ACLs are applied, and returns the verdict for port 80.
     async fn is_allowed(&self, from: &str, to: &str) -> bool {
         let path = format!("/v1/flows/check?from={from}&to={to}&port=80");
-        self.server.wait_for(&path, |verdict| verdict["enforced"] == true).await["allowed"] == true
+        self.server
+            .wait_for(&path, |verdict| verdict["enforced"] == true)
+            .await["allowed"]
+            == true
     }
 }
 
@@ -175,19 +252,33 @@ impl Cloud {
 fn incus_machine_lifecycle() {
     with_cluster(async |mut cloud| {
         cloud.booted(WEB).await;
-        let volume = |size: u32| json!({"size_gib": size, "attachment": {"machine": WEB, "path": "/data"}});
+        let volume =
+            |size: u32| json!({"size_gib": size, "attachment": {"machine": WEB, "path": "/data"}});
         cloud.apply(&format!("volumes/{DATA}"), volume(1)).await;
-        cloud.shell(WEB, "echo old | tee /data/file >/file").await.unwrap();
+        cloud
+            .shell(WEB, "echo old | tee /data/file >/file")
+            .await
+            .unwrap();
         assert_eq!(cloud.shell(WEB, "missing-command").await, None);
-        cloud.apply("snapshots/emei-web-dev-root", json!({"machine": WEB})).await;
-        cloud.apply("snapshots/emei-web-dev-files", json!({"volume": DATA})).await;
-        cloud.shell(WEB, "echo new | tee /data/file >/file").await.unwrap();
+        cloud
+            .apply("snapshots/emei-web-dev-root", json!({"machine": WEB}))
+            .await;
+        cloud
+            .apply("snapshots/emei-web-dev-files", json!({"volume": DATA}))
+            .await;
+        cloud
+            .shell(WEB, "echo new | tee /data/file >/file")
+            .await
+            .unwrap();
         cloud.apply(&format!("volumes/{DATA}"), volume(2)).await;
 
         // A crash in the middle of a change loses nothing.
         cloud
             .server
-            .put(&format!("/v1/machines/{WEB}"), &json!({"spec": {"flavor": "large", "image": "linux"}}))
+            .put(
+                &format!("/v1/machines/{WEB}"),
+                &json!({"spec": {"flavor": "large", "image": "linux"}}),
+            )
             .await;
         cloud.server.kill();
         cloud.server.restart().await;
@@ -196,15 +287,31 @@ fn incus_machine_lifecycle() {
         assert_eq!(cloud.shell(WEB, memory).await.unwrap(), "131072");
 
         let restore = async |name: &str| {
-            cloud.request("restore-snapshot", json!({"snapshot": format!("emei-web-dev-{name}")})).await
+            cloud
+                .request(
+                    "restore-snapshot",
+                    json!({"snapshot": format!("emei-web-dev-{name}")}),
+                )
+                .await
         };
-        assert!(problem(restore("root").await).await.detail.contains("must be stopped"));
-        assert_eq!(cloud.machine(WEB, "large", "stopped").await["status"]["provisioned"]["cpu"], 0);
+        assert!(
+            problem(restore("root").await)
+                .await
+                .detail
+                .contains("must be stopped")
+        );
+        assert_eq!(
+            cloud.machine(WEB, "large", "stopped").await["status"]["provisioned"]["cpu"],
+            0
+        );
         cloud.finish(restore("root").await).await;
         cloud.finish(restore("files").await).await;
         cloud.machine(WEB, "large", "running").await;
         assert_eq!(
-            cloud.shell(WEB, &format!("cat /file /data/file; {memory}")).await.unwrap(),
+            cloud
+                .shell(WEB, &format!("cat /file /data/file; {memory}"))
+                .await
+                .unwrap(),
             "old\nold\n131072"
         );
         assert_eq!(
@@ -215,33 +322,83 @@ fn incus_machine_lifecycle() {
 
         // An import fails visibly and leaves nothing behind.
         let imported = "machines/emei-web-dev-old";
-        cloud.server.put(&format!("/v1/{imported}"), &json!({"spec": {"flavor": "small"}})).await;
+        cloud
+            .server
+            .put(
+                &format!("/v1/{imported}"),
+                &json!({"spec": {"flavor": "small"}}),
+            )
+            .await;
         let content = format!("{imported}/content");
         assert_eq!(cloud.upload(&content, b"\x1f\x8b".repeat(1000)).await, 400);
-        assert_eq!(cloud.upload(&content, cloud.image()[..100_000].to_vec()).await, 204);
+        assert_eq!(
+            cloud
+                .upload(&content, cloud.image()[..100_000].to_vec())
+                .await,
+            204
+        );
         cloud.wait(imported, "/status/state", "failed").await;
         assert_eq!(cloud.upload(&content, cloud.image()).await, 204);
         cloud.wait(imported, "/status/state", "running").await;
-        assert_eq!(cloud.query("/1.0/images").as_array().unwrap().len(), 2, "only the catalog's remain");
+        assert_eq!(
+            cloud.query("/1.0/images").as_array().unwrap().len(),
+            2,
+            "only the catalog's remain"
+        );
 
         // An unreachable engine is unknown, and a deletion waits for it.
         let mut pool = cloud.server.get("/v1/pools/dev-test").await;
         pool["spec"]["incus"]["url"] = json!("https://10.200.0.1:1");
         cloud.server.put("/v1/pools/dev-test", &pool).await;
-        let unknown = cloud.wait(&format!("machines/{WEB}"), "/status/state", "unknown").await;
-        assert_eq!(unknown["status"]["provisioned"]["cpu"], 2, "it is still billed");
-        let rejected =
-            cloud.server.try_put("/v1/volumes/emei-web-dev-more", &json!({"spec": {"size_gib": 1}})).await;
+        let unknown = cloud
+            .wait(&format!("machines/{WEB}"), "/status/state", "unknown")
+            .await;
+        assert_eq!(
+            unknown["status"]["provisioned"]["cpu"], 2,
+            "it is still billed"
+        );
+        let rejected = cloud
+            .server
+            .try_put(
+                "/v1/volumes/emei-web-dev-more",
+                &json!({"spec": {"size_gib": 1}}),
+            )
+            .await;
         assert_eq!(problem(rejected).await.code, Code::NoCapacity);
         assert_eq!(cloud.delete("environments/emei-web-dev").await, 200);
-        assert_eq!(cloud.server.get("/v1/machines").await["items"].as_array().unwrap().len(), 2);
+        assert_eq!(
+            cloud.server.get("/v1/machines").await["items"]
+                .as_array()
+                .unwrap()
+                .len(),
+            2
+        );
         pool["spec"]["incus"]["url"] = json!(URL);
         cloud.server.put("/v1/pools/dev-test", &pool).await;
-        cloud.server.wait_for("/v1/environments", |list| !list.to_string().contains("\"emei-web-dev")).await;
-        for collection in ["instances", "network-acls", "storage-pools/dujiang/volumes/custom"] {
-            assert_eq!(cloud.query(&format!("/1.0/{collection}")), json!([]), "{collection}");
+        cloud
+            .server
+            .wait_for("/v1/environments", |list| {
+                !list.to_string().contains("\"emei-web-dev")
+            })
+            .await;
+        for collection in [
+            "instances",
+            "network-acls",
+            "storage-pools/dujiang/volumes/custom",
+        ] {
+            assert_eq!(
+                cloud.query(&format!("/1.0/{collection}")),
+                json!([]),
+                "{collection}"
+            );
         }
-        assert!(cloud.server.get("/v1/billing/costs?scope=emei-web-dev").await["meters"]["cpu"].is_string());
+        assert!(
+            cloud
+                .server
+                .get("/v1/billing/costs?scope=emei-web-dev")
+                .await["meters"]["cpu"]
+                .is_string()
+        );
     });
 }
 
@@ -249,20 +406,41 @@ fn incus_machine_lifecycle() {
 #[ignore = "engines: needs root to run Incus"]
 fn incus_enforces_flow_rules() {
     with_cluster(async |cloud| {
-        let (sibling, other, prod) = ("emei-web-dev-db", "emeishan-web-dev-web", "emei-web-prod-web");
-        cloud.server.put("/v1/environments/emei-web-prod", &json!({"spec": {"zone": "internal"}})).await;
-        let addresses =
-            futures_util::future::join_all([WEB, sibling, other, prod].map(|name| cloud.booted(name))).await;
-        let [web_ip, sibling_ip, other_ip, prod_ip] = &addresses[..] else { unreachable!() };
+        let (sibling, other, prod) = (
+            "emei-web-dev-db",
+            "emeishan-web-dev-web",
+            "emei-web-prod-web",
+        );
+        cloud
+            .server
+            .put(
+                "/v1/environments/emei-web-prod",
+                &json!({"spec": {"zone": "internal"}}),
+            )
+            .await;
+        let addresses = futures_util::future::join_all(
+            [WEB, sibling, other, prod].map(|name| cloud.booted(name)),
+        )
+        .await;
+        let [web_ip, sibling_ip, other_ip, prod_ip] = &addresses[..] else {
+            unreachable!()
+        };
         let agrees = async |from: &str, to: &str, address: &str| {
             let allowed = cloud.is_allowed(from, to).await;
-            assert_eq!(cloud.connects(from, address, 80).await, allowed, "{from} -> {to}");
+            assert_eq!(
+                cloud.connects(from, address, 80).await,
+                allowed,
+                "{from} -> {to}"
+            );
             allowed
         };
         assert!(agrees(WEB, sibling, sibling_ip).await);
         assert!(!agrees(WEB, other, other_ip).await && !agrees(WEB, prod, prod_ip).await);
         let rule = json!({"spec": {"from": WEB, "to": prod, "ports": [80], "reason": "test"}});
-        cloud.server.put("/v1/flowrules/emei-web-prod-http", &rule).await;
+        cloud
+            .server
+            .put("/v1/flowrules/emei-web-prod-http", &rule)
+            .await;
         assert!(agrees(WEB, prod, prod_ip).await);
         assert!(
             !agrees(sibling, prod, prod_ip).await
@@ -274,11 +452,21 @@ fn incus_enforces_flow_rules() {
 
         // Neither the host nor a forged source address is a way around the rules.
         let listener = std::net::TcpListener::bind("0.0.0.0:0").unwrap();
-        let (gateway, port) =
-            (format!("{}.1", web_ip.rsplit_once('.').unwrap().0), listener.local_addr().unwrap().port());
-        assert!(!cloud.connects(WEB, &gateway, port).await && !cloud.connects(WEB, "10.200.0.1", 8443).await);
-        let lookup =
-            cloud.shell(other, &format!("timeout 5 nslookup {web_ip} {gateway} || true")).await.unwrap();
+        let (gateway, port) = (
+            format!("{}.1", web_ip.rsplit_once('.').unwrap().0),
+            listener.local_addr().unwrap().port(),
+        );
+        assert!(
+            !cloud.connects(WEB, &gateway, port).await
+                && !cloud.connects(WEB, "10.200.0.1", 8443).await
+        );
+        let lookup = cloud
+            .shell(
+                other,
+                &format!("timeout 5 nslookup {web_ip} {gateway} || true"),
+            )
+            .await
+            .unwrap();
         assert!(!lookup.contains(WEB), "{lookup}");
         cloud.machine(WEB, "small", "stopped").await;
         let forge = format!(
@@ -294,9 +482,19 @@ fn incus_enforces_flow_rules() {
         // A deleted production machine is stopped and retained.
         cloud.shell(prod, "echo kept >/file").await.unwrap();
         assert_eq!(cloud.delete(&format!("machines/{prod}")).await, 200);
-        cloud.wait(&format!("machines/{prod}"), "/status/state", "deleted").await;
-        cloud.finish(cloud.request("undelete", json!({"kind": "machines", "object": prod})).await).await;
-        cloud.wait(&format!("machines/{prod}"), "/status/state", "running").await;
+        cloud
+            .wait(&format!("machines/{prod}"), "/status/state", "deleted")
+            .await;
+        cloud
+            .finish(
+                cloud
+                    .request("undelete", json!({"kind": "machines", "object": prod}))
+                    .await,
+            )
+            .await;
+        cloud
+            .wait(&format!("machines/{prod}"), "/status/state", "running")
+            .await;
         assert_eq!(cloud.shell(prod, "cat /file").await.unwrap(), "kept");
     });
 }
@@ -306,27 +504,42 @@ fn incus_enforces_flow_rules() {
 fn incus_cluster_grows_and_drains() {
     with_cluster(async |cloud| {
         let web_ip = cloud.booted(WEB).await;
-        cloud.apply(&format!("volumes/{DATA}"), json!({"size_gib": 1})).await;
-        let before = cloud.server.get("/v1/pools/dev-test").await["status"]["capacity"]["cpu"].as_u64();
+        cloud
+            .apply(&format!("volumes/{DATA}"), json!({"size_gib": 1}))
+            .await;
+        let before =
+            cloud.server.get("/v1/pools/dev-test").await["status"]["capacity"]["cpu"].as_u64();
         run(&mut Command::new(cloud.dir.join("join")));
-        let pool = cloud.wait("pools/dev-test", "/status/members/node2", "online").await;
+        let pool = cloud
+            .wait("pools/dev-test", "/status/members/node2", "online")
+            .await;
         assert!(pool["status"]["capacity"]["cpu"].as_u64() > before);
 
         // Of three parallel members of an anti-affinity group, two fit.
         let grouped = json!({"spec": {"flavor": "small", "image": "linux", "anti_affinity": "db"}});
-        let create =
-            async |n| cloud.server.try_put(&format!("/v1/machines/emei-web-dev-db{n}"), &grouped).await;
+        let create = async |n| {
+            cloud
+                .server
+                .try_put(&format!("/v1/machines/emei-web-dev-db{n}"), &grouped)
+                .await
+        };
         let mut by_member = std::collections::BTreeMap::new();
         for response in futures_util::future::join_all((1..=3).map(create))
             .await
             .into_iter()
             .filter(|it| it.status() != 409)
         {
-            let name =
-                response.json::<Value>().await.unwrap()["metadata"]["name"].as_str().unwrap().to_owned();
-            cloud.wait(&format!("machines/{name}"), "/status/state", "running").await;
-            let member =
-                cloud.query(&format!("/1.0/instances/{name}"))["location"].as_str().unwrap().to_owned();
+            let name = response.json::<Value>().await.unwrap()["metadata"]["name"]
+                .as_str()
+                .unwrap()
+                .to_owned();
+            cloud
+                .wait(&format!("machines/{name}"), "/status/state", "running")
+                .await;
+            let member = cloud.query(&format!("/1.0/instances/{name}"))["location"]
+                .as_str()
+                .unwrap()
+                .to_owned();
             assert_eq!(by_member.insert(member, name), None);
         }
         let (pinned, remote) = (&by_member["node1"], &by_member["node2"]);
@@ -344,22 +557,42 @@ fn incus_cluster_grows_and_drains() {
 
         let node1 = json!({"pool": "dev-test", "member": "node1"});
         let drain = cloud.request("drain-member", node1.clone()).await;
-        assert_eq!(problem(cloud.request("undrain-member", node1.clone()).await).await.code, Code::Rejected);
-        cloud.wait("pools/dev-test", "/status/members/node1", "drained").await;
+        assert_eq!(
+            problem(cloud.request("undrain-member", node1.clone()).await)
+                .await
+                .code,
+            Code::Rejected
+        );
+        cloud
+            .wait("pools/dev-test", "/status/members/node1", "drained")
+            .await;
         assert_eq!(
             cloud.query(&format!("/1.0/instances/{WEB}"))["location"],
             "node2",
             "drained only once it has left"
         );
         cloud.finish(drain).await;
-        cloud.wait(&format!("machines/{WEB}"), "/status/member", "node2").await;
+        cloud
+            .wait(&format!("machines/{WEB}"), "/status/member", "node2")
+            .await;
         assert_eq!(
-            cloud.wait(&format!("machines/{pinned}"), "/status/state", "stopped").await["status"]["member"],
+            cloud
+                .wait(&format!("machines/{pinned}"), "/status/state", "stopped")
+                .await["status"]["member"],
             "node1"
         );
-        assert_eq!(cloud.server.get("/v1/pools/dev-test").await["status"]["allocated"]["machines"], 3);
-        cloud.finish(cloud.request("undrain-member", node1).await).await;
-        cloud.wait(&format!("machines/{WEB}"), "/status/member", "node1").await;
-        cloud.wait(&format!("machines/{pinned}"), "/status/state", "running").await;
+        assert_eq!(
+            cloud.server.get("/v1/pools/dev-test").await["status"]["allocated"]["machines"],
+            3
+        );
+        cloud
+            .finish(cloud.request("undrain-member", node1).await)
+            .await;
+        cloud
+            .wait(&format!("machines/{WEB}"), "/status/member", "node1")
+            .await;
+        cloud
+            .wait(&format!("machines/{pinned}"), "/status/state", "running")
+            .await;
     });
 }

@@ -62,7 +62,9 @@ async fn rejects_invalid_bodies() {
     for (method, path) in &targets {
         for body in bodies() {
             let excerpt = String::from_utf8_lossy(&body[..body.len().min(80)]).into_owned();
-            let request = server.request(method.clone(), path).header("content-type", "application/json");
+            let request = server
+                .request(method.clone(), path)
+                .header("content-type", "application/json");
             let problem = problem(request.body(body).send().await.unwrap()).await;
             assert!(
                 [Code::RequestInvalid, Code::NotFound].contains(&problem.platform_code().unwrap()),
@@ -78,33 +80,69 @@ async fn rejects_invalid_bodies() {
 async fn validates_agent_reports() {
     let server = TestServer::with_platform().await;
     let report = |dc: &str, session: &str| json!({"dc": dc, "session": session, "sequence": 1, "units": {}, "instances": {}, "renew": {"unit-1": 1}});
-    let post =
-        async |path: &str, body: &Value| server.request(Method::POST, path).json(body).send().await.unwrap();
-    assert_eq!(problem(post("/v1/agents/z/report", &report("z", "s")).await).await.code, Code::NotFound);
+    let post = async |path: &str, body: &Value| {
+        server
+            .request(Method::POST, path)
+            .json(body)
+            .send()
+            .await
+            .unwrap()
+    };
     assert_eq!(
-        problem(post("/v1/agents/a/report", &report("b", "s")).await).await.code,
+        problem(post("/v1/agents/z/report", &report("z", "s")).await)
+            .await
+            .code,
+        Code::NotFound
+    );
+    assert_eq!(
+        problem(post("/v1/agents/a/report", &report("b", "s")).await)
+            .await
+            .code,
         Code::RequestInvalid
     );
-    assert_eq!(problem(post("/v1/agents/a/report", &report("a", "")).await).await.code, Code::RequestInvalid);
-    let reply: Value = post("/v1/agents/a/report", &report("a", "s")).await.json().await.unwrap();
+    assert_eq!(
+        problem(post("/v1/agents/a/report", &report("a", "")).await)
+            .await
+            .code,
+        Code::RequestInvalid
+    );
+    let reply: Value = post("/v1/agents/a/report", &report("a", "s"))
+        .await
+        .json()
+        .await
+        .unwrap();
     assert_eq!(reply["leases"], json!({}), "there is no such unit");
 
-    server.put("/v1/units/unit-1", &unit("0-9", 5401, "synchronous")).await;
+    server
+        .put("/v1/units/unit-1", &unit("0-9", 5401, "synchronous"))
+        .await;
     // The lease is granted once the cache has the unit.
     let granted = async {
         for sequence in 2.. {
             let mut body = report("a", "s");
             body["sequence"] = json!(sequence);
-            let reply: Value = post("/v1/agents/a/report", &body).await.json().await.unwrap();
+            let reply: Value = post("/v1/agents/a/report", &body)
+                .await
+                .json()
+                .await
+                .unwrap();
             if reply["leases"]["unit-1"]["epoch"] == 1 {
                 return;
             }
         }
     };
     tokio::time::timeout(DEADLINE, granted).await.unwrap();
-    let stale: Value = post("/v1/agents/a/report", &report("a", "s")).await.json().await.unwrap();
+    let stale: Value = post("/v1/agents/a/report", &report("a", "s"))
+        .await
+        .json()
+        .await
+        .unwrap();
     assert_eq!(stale["leases"], json!({}), "a stale report renews no lease");
-    let other: Value = post("/v1/agents/b/report", &report("b", "s")).await.json().await.unwrap();
+    let other: Value = post("/v1/agents/b/report", &report("b", "s"))
+        .await
+        .json()
+        .await
+        .unwrap();
     assert_eq!(other["leases"], json!({}), "it is not the home");
 }
 
@@ -115,11 +153,22 @@ async fn bodies_are_bounded_and_typed() {
     let json = |body: Vec<u8>| put().header("content-type", "application/json").body(body);
     let large = problem(json(vec![b' '; 1024 * 1024 + 1]).send().await.unwrap()).await;
     assert_eq!(large.code, Code::RequestTooLarge);
-    let untyped = problem(put().body(data_center(11).to_string()).send().await.unwrap()).await;
+    let untyped = problem(
+        put()
+            .body(data_center(11).to_string())
+            .send()
+            .await
+            .unwrap(),
+    )
+    .await;
     assert!(untyped.detail.contains("application/json"), "{untyped}");
     let mut padded = data_center(11).to_string().into_bytes();
     padded.resize(1024 * 1024, b' ');
-    assert_eq!(json(padded).send().await.unwrap().status(), 201, "a body at the limit is accepted");
+    assert_eq!(
+        json(padded).send().await.unwrap().status(),
+        201,
+        "a body at the limit is accepted"
+    );
 }
 
 /// Sends raw bytes and reads until the server closes the connection or a timeout passes.
@@ -128,15 +177,27 @@ async fn raw(server: &TestServer, bytes: &[u8]) -> String {
     // The server may respond and close before reading everything.
     drop(stream.write_all(bytes).await);
     let mut response = Vec::new();
-    drop(tokio::time::timeout(Duration::from_millis(500), stream.read_to_end(&mut response)).await);
+    drop(
+        tokio::time::timeout(
+            Duration::from_millis(500),
+            stream.read_to_end(&mut response),
+        )
+        .await,
+    );
     String::from_utf8_lossy(&response).into_owned()
 }
 
 #[tokio::test]
 async fn rejects_malformed_http() {
     let server = TestServer::start().await;
-    let huge_header = format!("GET /healthz HTTP/1.1\r\nHost: x\r\nX: {}\r\n\r\n", "a".repeat(200_000));
-    let many_headers = format!("GET /healthz HTTP/1.1\r\nHost: x\r\n{}\r\n", "a: b\r\n".repeat(500));
+    let huge_header = format!(
+        "GET /healthz HTTP/1.1\r\nHost: x\r\nX: {}\r\n\r\n",
+        "a".repeat(200_000)
+    );
+    let many_headers = format!(
+        "GET /healthz HTTP/1.1\r\nHost: x\r\n{}\r\n",
+        "a: b\r\n".repeat(500)
+    );
     let long_path = format!("GET /{} HTTP/1.1\r\nHost: x\r\n\r\n", "a".repeat(100_000));
     let corpus: Vec<&[u8]> = vec![
         b"\0\0\0\0\r\n\r\n",
@@ -155,9 +216,17 @@ async fn rejects_malformed_http() {
     for bytes in corpus {
         let response = raw(&server, bytes).await;
         let excerpt = String::from_utf8_lossy(&bytes[..bytes.len().min(60)]).into_owned();
-        assert!(response.is_empty() || response.starts_with("HTTP/1.1 4"), "{excerpt:?}: {response}");
+        assert!(
+            response.is_empty() || response.starts_with("HTTP/1.1 4"),
+            "{excerpt:?}: {response}"
+        );
         assert_eq!(
-            server.request(Method::GET, "/healthz").send().await.unwrap().status(),
+            server
+                .request(Method::GET, "/healthz")
+                .send()
+                .await
+                .unwrap()
+                .status(),
             200,
             "after {excerpt:?}"
         );
@@ -170,14 +239,29 @@ async fn disconnects_stalled_watcher() {
     let server = TestServer::start().await;
     let mut body = data_center(11);
     // Large enough that a few changes fill the buffers of the connection.
-    body["metadata"]["labels"] =
-        (0..60).map(|n| (format!("{n}{}", "k".repeat(200)), json!("v".repeat(250)))).collect();
+    body["metadata"]["labels"] = (0..60)
+        .map(|n| (format!("{n}{}", "k".repeat(200)), json!("v".repeat(250))))
+        .collect();
     server.put("/v1/datacenters/a", &body).await;
     let mut stalled = server.connect().await;
-    stalled.write_all(b"GET /v1/watch HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
+    stalled
+        .write_all(b"GET /v1/watch HTTP/1.1\r\nHost: x\r\n\r\n")
+        .await
+        .unwrap();
     let metric = async |name: &str| -> u64 {
-        let text = server.request(Method::GET, "/metrics").send().await.unwrap().text().await.unwrap();
-        let line = text.lines().find(|line| line.starts_with(name)).unwrap().to_owned();
+        let text = server
+            .request(Method::GET, "/metrics")
+            .send()
+            .await
+            .unwrap()
+            .text()
+            .await
+            .unwrap();
+        let line = text
+            .lines()
+            .find(|line| line.starts_with(name))
+            .unwrap()
+            .to_owned();
         line.rsplit(' ').next().unwrap().parse().unwrap()
     };
     let cut = async {
@@ -192,5 +276,7 @@ async fn disconnects_stalled_watcher() {
             }
         }
     };
-    tokio::time::timeout(DEADLINE, cut).await.expect("cut before the deadline");
+    tokio::time::timeout(DEADLINE, cut)
+        .await
+        .expect("cut before the deadline");
 }

@@ -29,13 +29,27 @@ struct Provider {
 impl Provider {
     async fn start(console: &str) -> Self {
         let mut process = Command::new("node");
-        process.args(["browser/support/oidc-provider.mjs", console, SECRET]).current_dir(console_dir());
-        let mut process =
-            process.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+        process
+            .args(["browser/support/oidc-provider.mjs", console, SECRET])
+            .current_dir(console_dir());
+        let mut process = process
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
+            .unwrap();
         let input = process.stdin.take().unwrap();
         let mut lines = BufReader::new(process.stdout.take().unwrap()).lines();
-        let issuer = lines.next_line().await.unwrap().expect("scripts/build-console installs it");
-        Self { issuer, _process: process, _input: input }
+        let issuer = lines
+            .next_line()
+            .await
+            .unwrap()
+            .expect("scripts/build-console installs it");
+        Self {
+            issuer,
+            _process: process,
+            _input: input,
+        }
     }
 }
 
@@ -43,7 +57,10 @@ impl Provider {
 async fn login(console: &str, name: &str) -> Output {
     let screenshots = Path::new(env!("CARGO_TARGET_TMPDIR")).join("../console");
     let mut browser = Command::new("node");
-    browser.args(["browser/oidc.mjs", console, name]).arg(screenshots).current_dir(console_dir());
+    browser
+        .args(["browser/oidc.mjs", console, name])
+        .arg(screenshots)
+        .current_dir(console_dir());
     browser.kill_on_drop(true).output().await.unwrap()
 }
 
@@ -53,8 +70,16 @@ async fn signs_in_through_oidc() {
     let address = server.open_console().await;
     let console = format!("http://{address}");
     let browser = Browser::at(address);
-    let none = browser.request(Method::GET, "/v1/session/oidc").send().await.unwrap();
-    assert_eq!(problem(none).await.code, Code::NotFound, "there is none yet");
+    let none = browser
+        .request(Method::GET, "/v1/session/oidc")
+        .send()
+        .await
+        .unwrap();
+    assert_eq!(
+        problem(none).await.code,
+        Code::NotFound,
+        "there is none yet"
+    );
 
     let provider = Provider::start(&console).await;
     let secret = server.oidc_file.with_file_name("sign-in.secret");
@@ -64,7 +89,12 @@ async fn signs_in_through_oidc() {
     fs::write(&server.oidc_file, spec.to_string()).unwrap();
 
     let stranger = login(&console, "li").await;
-    assert_eq!(stranger.status.code(), Some(3), "{}", String::from_utf8_lossy(&stranger.stderr));
+    assert_eq!(
+        stranger.status.code(),
+        Some(3),
+        "{}",
+        String::from_utf8_lossy(&stranger.stderr)
+    );
     create_user(&server, "li", &["operator"]).await;
     // The second login uses the subject bound by the first.
     for _ in 0..2 {
@@ -77,8 +107,12 @@ async fn signs_in_through_oidc() {
         );
     }
     let audit = server.get("/v1/audit?user=li").await;
-    let results: Vec<&Value> =
-        audit["items"].as_array().unwrap().iter().map(|entry| &entry["result"]).collect();
+    let results: Vec<&Value> = audit["items"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|entry| &entry["result"])
+        .collect();
     assert!(
         results.contains(&&json!("done")) && results.contains(&&json!("session.not_admitted")),
         "{audit:#}"
@@ -86,12 +120,21 @@ async fn signs_in_through_oidc() {
 
     // A forged authorization code is rejected.
     let forged = json!({"code": "made-up", "verifier": "v".repeat(64), "nonce": "n"});
-    let rejected = browser.request(Method::POST, "/v1/session/oidc").json(&forged).send().await.unwrap();
+    let rejected = browser
+        .request(Method::POST, "/v1/session/oidc")
+        .json(&forged)
+        .send()
+        .await
+        .unwrap();
     assert_eq!(problem(rejected).await.code, Code::InvalidCredentials);
     drop(provider);
     // A changed configuration bypasses the discovery cache.
     spec["client_id"] = json!("another");
     fs::write(&server.oidc_file, spec.to_string()).unwrap();
-    let gone = browser.request(Method::GET, "/v1/session/oidc").send().await.unwrap();
+    let gone = browser
+        .request(Method::GET, "/v1/session/oidc")
+        .send()
+        .await
+        .unwrap();
     assert_eq!(problem(gone).await.code, Code::ProviderUnavailable);
 }

@@ -15,7 +15,10 @@ async fn serves_every_documented_route() {
     let mut operations = 0;
     for (path, item) in document["paths"].as_object().unwrap() {
         for method in item.as_object().unwrap().keys() {
-            let path = path.replace("{kind}", "units").replace("{name}", "unit-9").replace("{host}", "a");
+            let path = path
+                .replace("{kind}", "units")
+                .replace("{name}", "unit-9")
+                .replace("{host}", "a");
             let name = method.to_uppercase();
             let mut request = server.request(Method::from_bytes(name.as_bytes()).unwrap(), &path);
             if name == "PUT" || name == "POST" {
@@ -27,7 +30,11 @@ async fn serves_every_documented_route() {
             if status >= 400 {
                 let problem = problem(response).await;
                 // No telemetry collector runs in this test.
-                let expected = [Code::RequestInvalid, Code::NotFound, Code::MetricsUnavailable];
+                let expected = [
+                    Code::RequestInvalid,
+                    Code::NotFound,
+                    Code::MetricsUnavailable,
+                ];
                 let is_unsigned = path.ends_with("/webhook") && problem.code == Code::Forbidden;
                 assert!(
                     is_unsigned || expected.contains(&problem.platform_code().unwrap()),
@@ -51,23 +58,54 @@ async fn unknown_routes_return_problems() {
         problem(server.request(method, path).send().await.unwrap()).await
     };
     assert_eq!(send(Method::GET, "/").await.code, Code::RouteUnknown);
-    assert_eq!(send(Method::GET, "/v2/units").await.code, Code::RouteUnknown);
-    assert_eq!(send(Method::GET, "/v1/operations/op-1/approve").await.code, Code::MethodNotAllowed);
-    assert_eq!(send(Method::PATCH, "/v1/units/unit-1").await.code, Code::MethodNotAllowed);
-    assert_eq!(send(Method::POST, "/healthz").await.code, Code::MethodNotAllowed);
-    assert_eq!(send(Method::GET, "/v1/units/%FF").await.code, Code::RequestInvalid);
+    assert_eq!(
+        send(Method::GET, "/v2/units").await.code,
+        Code::RouteUnknown
+    );
+    assert_eq!(
+        send(Method::GET, "/v1/operations/op-1/approve").await.code,
+        Code::MethodNotAllowed
+    );
+    assert_eq!(
+        send(Method::PATCH, "/v1/units/unit-1").await.code,
+        Code::MethodNotAllowed
+    );
+    assert_eq!(
+        send(Method::POST, "/healthz").await.code,
+        Code::MethodNotAllowed
+    );
+    assert_eq!(
+        send(Method::GET, "/v1/units/%FF").await.code,
+        Code::RequestInvalid
+    );
 }
 
 #[tokio::test]
 async fn health_and_metrics_are_served() {
     let server = TestServer::with_platform().await;
     for path in ["/healthz", "/readyz"] {
-        assert_eq!(server.request(Method::GET, path).send().await.unwrap().status(), 200, "{path}");
+        assert_eq!(
+            server
+                .request(Method::GET, path)
+                .send()
+                .await
+                .unwrap()
+                .status(),
+            200,
+            "{path}"
+        );
     }
     // The cache lags slightly behind the last write.
     let text = async {
         loop {
-            let text = server.request(Method::GET, "/metrics").send().await.unwrap().text().await.unwrap();
+            let text = server
+                .request(Method::GET, "/metrics")
+                .send()
+                .await
+                .unwrap()
+                .text()
+                .await
+                .unwrap();
             if text.contains("dujiang_control_datacenters 3")
                 && text.contains("dujiang_control_applications 1")
             {
@@ -76,9 +114,14 @@ async fn health_and_metrics_are_served() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    let text = tokio::time::timeout(crate::server::DEADLINE, text).await.unwrap();
+    let text = tokio::time::timeout(crate::server::DEADLINE, text)
+        .await
+        .unwrap();
     assert!(text.ends_with("# EOF\n"));
-    assert!(text.contains(r#"method="PUT",route="/v1/{kind}/{name}",status="201""#), "{text}");
+    assert!(
+        text.contains(r#"method="PUT",route="/v1/{kind}/{name}",status="201""#),
+        "{text}"
+    );
 }
 
 fn references(value: &Value, targets: &mut Vec<String>) {
@@ -97,25 +140,43 @@ fn references(value: &Value, targets: &mut Vec<String>) {
 #[tokio::test]
 async fn document_is_self_contained() {
     let document = TestServer::start().await.get("/openapi.json").await;
-    assert!(document["openapi"].as_str().unwrap().starts_with("3.1."), "{}", document["openapi"]);
+    assert!(
+        document["openapi"].as_str().unwrap().starts_with("3.1."),
+        "{}",
+        document["openapi"]
+    );
     let mut targets = Vec::new();
     references(&document, &mut targets);
     assert!(targets.len() > 20);
-    targets.retain(|reference| document.pointer(reference.strip_prefix('#').unwrap()).is_none());
+    targets.retain(|reference| {
+        document
+            .pointer(reference.strip_prefix('#').unwrap())
+            .is_none()
+    });
     assert_eq!(targets, Vec::<String>::new(), "dangling references");
     for (path, item) in document["paths"].as_object().unwrap() {
         let names: Vec<&str> = path.split(['{', '}']).skip(1).step_by(2).collect();
         for (method, operation) in item.as_object().unwrap() {
             let responses = operation["responses"].as_object().unwrap();
-            assert!(responses.keys().any(|status| status.starts_with('2')), "{method} {path}");
             assert!(
-                responses.values().all(|response| response["description"].is_string()),
+                responses.keys().any(|status| status.starts_with('2')),
+                "{method} {path}"
+            );
+            assert!(
+                responses
+                    .values()
+                    .all(|response| response["description"].is_string()),
                 "{method} {path}"
             );
             for name in &names {
                 let parameters = operation["parameters"].as_array().unwrap();
-                let is = |p: &&Value| p["in"] == "path" && p["name"] == **name && p["required"] == true;
-                assert_eq!(parameters.iter().filter(is).count(), 1, "{method} {path}: {name}");
+                let is =
+                    |p: &&Value| p["in"] == "path" && p["name"] == **name && p["required"] == true;
+                assert_eq!(
+                    parameters.iter().filter(is).count(),
+                    1,
+                    "{method} {path}: {name}"
+                );
             }
         }
     }
@@ -124,8 +185,18 @@ async fn document_is_self_contained() {
 #[tokio::test]
 async fn openapi_reference_is_current() {
     let server = TestServer::start().await;
-    let actual = server.request(Method::GET, "/openapi.json").send().await.unwrap().text().await.unwrap();
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/openapi.json");
+    let actual = server
+        .request(Method::GET, "/openapi.json")
+        .send()
+        .await
+        .unwrap()
+        .text()
+        .await
+        .unwrap();
+    let path = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../../docs/reference/openapi.json"
+    );
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(path, &actual).unwrap();
     }

@@ -21,8 +21,7 @@ use crate::browser::signed_in;
 use crate::server::{DEADLINE, TestServer, application, data_center, host, unit};
 
 /// No response may be a 500 or deviate from the documented status, media type or schema.
-const CHECKS: &str =
-    "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance";
+const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance";
 /// Schemathesis configuration: existing objects and the caller of each route.
 const SETTINGS: &str = include_str!("openapi_fuzz.toml");
 /// Certificate file and identity of each caller.
@@ -39,7 +38,12 @@ fn schemathesis() -> PathBuf {
 }
 
 async fn post(server: &TestServer, path: &str, body: &Value) -> Value {
-    let response = server.request(Method::POST, path).json(body).send().await.unwrap();
+    let response = server
+        .request(Method::POST, path)
+        .json(body)
+        .send()
+        .await
+        .unwrap();
     response.json().await.unwrap()
 }
 
@@ -51,9 +55,16 @@ async fn populate(server: &mut TestServer) -> Vec<(&'static str, Value)> {
     a["spec"]["network"] = format!("127.{}.{}.0/24", 92 + pid / 128 % 8, pid % 128).into();
     a["spec"]["gateway"]["plain_http"] = true.into();
     for (name, dc_spec) in [("a", a), ("b", data_center(12)), ("c", data_center(13))] {
-        server.put(&format!("/v1/datacenters/{name}"), &dc_spec).await;
-        let address = dc_spec["spec"]["network"].as_str().unwrap().replace("0/24", "1");
-        server.put(&format!("/v1/hosts/{name}"), &host(name, &address, false)).await;
+        server
+            .put(&format!("/v1/datacenters/{name}"), &dc_spec)
+            .await;
+        let address = dc_spec["spec"]["network"]
+            .as_str()
+            .unwrap()
+            .replace("0/24", "1");
+        server
+            .put(&format!("/v1/hosts/{name}"), &host(name, &address, false))
+            .await;
     }
     let mut spare = application();
     spare["spec"]["port"] = 9_100.into();
@@ -63,7 +74,9 @@ async fn populate(server: &mut TestServer) -> Vec<(&'static str, Value)> {
     server.put("/v1/applications/shop", &shop).await;
     server.put("/v1/applications/spare", &spare).await;
     server.wait_for_application().await;
-    server.put("/v1/units/unit-1", &unit("0-16383", 5401, "synchronous")).await;
+    server
+        .put("/v1/units/unit-1", &unit("0-16383", 5401, "synchronous"))
+        .await;
     let drill = json!({"format": "dujiang-evidence/1", "id": "drill-1", "platform": "mine", "kind": "drill", "subject": "loss of a",
         "outcome": "succeeded", "conclusion": "", "started_at": "2026-01-01T00:00:00Z", "ended_at": "2026-01-01T00:01:00Z",
         "created_at": "2026-01-01T00:01:00Z", "units": [], "versions": {}});
@@ -71,14 +84,19 @@ async fn populate(server: &mut TestServer) -> Vec<(&'static str, Value)> {
     server.get("/v1/evidence/drill-1").await;
     for service_account in ["li", "spare"] {
         server
-            .put(&format!("/v1/users/{service_account}"), &json!({"roles": ["operator"], "service": true}))
+            .put(
+                &format!("/v1/users/{service_account}"),
+                &json!({"roles": ["operator"], "service": true}),
+            )
             .await;
     }
     let token = post(server, "/v1/users/li/tokens", &json!({"ttl_s": 600})).await;
     // With an approver, creating a user yields an operation.
     let console = server.open_console().await;
     signed_in(server, console, "zhou", &["approver"]).await;
-    let requested = server.put("/v1/users/wang", &json!({"roles": ["operator"]})).await;
+    let requested = server
+        .put("/v1/users/wang", &json!({"roles": ["operator"]}))
+        .await;
     let check_request = json!({"unit": "unit-1", "dc": "b", "test_promotion": false});
     let check = post(server, "/v1/preflight-checks", &check_request).await;
     let names = vec![
@@ -107,7 +125,13 @@ async fn collector_options(server: &TestServer, data: &Path, host_spec: &HostSpe
     std::fs::write(dir.join("resource-cache.json"), cache.to_string()).unwrap();
     let identity_file = data.join("telemetry.pem");
     let name = server.ca.name("dc/a/telemetry");
-    server.ca.ca().issue(&name, &[host_spec.address]).unwrap().write(&identity_file).unwrap();
+    server
+        .ca
+        .ca()
+        .issue(&name, &[host_spec.address])
+        .unwrap()
+        .write(&identity_file)
+        .unwrap();
     Options {
         dc: name.dc().unwrap().clone(),
         data: data.to_owned(),
@@ -127,7 +151,11 @@ async fn silence(server: &TestServer) -> Option<Value> {
         "comment": "the new disk comes today"});
     let started = Instant::now();
     while started.elapsed() < DEADLINE {
-        let metrics = server.request(Method::GET, "/api/v1/labels").send().await.ok()?;
+        let metrics = server
+            .request(Method::GET, "/api/v1/labels")
+            .send()
+            .await
+            .ok()?;
         let created = post(server, "/api/v2/silences", &silence).await;
         if metrics.status().is_success() && created["silenceID"].is_string() {
             return Some(created["silenceID"].clone());
@@ -138,14 +166,35 @@ async fn silence(server: &TestServer) -> Option<Value> {
 }
 
 async fn fuzz(server: &TestServer, dir: &Path, names: &[(&str, Value)]) -> std::io::Result<Output> {
-    let name = |text: String, (name, value): &(&str, Value)| text.replace(name, value.as_str().unwrap_or(""));
-    std::fs::write(dir.join("schemathesis.toml"), names.iter().fold(SETTINGS.to_owned(), name))?;
+    let name = |text: String, (name, value): &(&str, Value)| {
+        text.replace(name, value.as_str().unwrap_or(""))
+    };
+    std::fs::write(
+        dir.join("schemathesis.toml"),
+        names.iter().fold(SETTINGS.to_owned(), name),
+    )?;
     let mut command = Command::new(schemathesis());
-    command.current_dir(dir).args(["run", &server.url("/openapi.json"), "--url", &server.url("")]);
-    command.args(["--phases", "examples,coverage,fuzzing", "--max-examples", "3", "--seed", "1"]);
+    command.current_dir(dir).args([
+        "run",
+        &server.url("/openapi.json"),
+        "--url",
+        &server.url(""),
+    ]);
+    command.args([
+        "--phases",
+        "examples,coverage,fuzzing",
+        "--max-examples",
+        "3",
+        "--seed",
+        "1",
+    ]);
     // One worker: Python 3.11 fails when two threads parse source code concurrently.
     command.args(["--no-shrink", "--workers", "1", "--checks", CHECKS]);
-    command.stdin(Stdio::null()).kill_on_drop(true).output().await
+    command
+        .stdin(Stdio::null())
+        .kill_on_drop(true)
+        .output()
+        .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -169,7 +218,9 @@ async fn responses_conform_to_openapi() {
         run = Some(fuzz(&server, dir.path(), &names).await);
     };
     dujiang_telemetry::run(options, fuzzing).await.unwrap();
-    let run = run.unwrap().expect("schemathesis is installed by scripts/install-deps test");
+    let run = run
+        .unwrap()
+        .expect("schemathesis is installed by scripts/install-deps test");
     let output = String::from_utf8_lossy(&run.stdout);
     assert!(
         run.status.success() && output.contains("Test cases:"),

@@ -14,21 +14,42 @@ async fn privileges_need_a_certificate_and_approval() {
     let console = server.open_console().await;
     let team = signed_in(&server, console, "li", &["application-team"]).await;
     let approver = signed_in(&server, console, "wang", &["approver"]).await;
-    let put_as_team =
-        async |path, body: &Value| team.request(Method::PUT, path).json(body).send().await.unwrap().status();
+    let put_as_team = async |path, body: &Value| {
+        team.request(Method::PUT, path)
+            .json(body)
+            .send()
+            .await
+            .unwrap()
+            .status()
+    };
     let path = "/v1/pipelines/web";
 
     let mut dev = json!({"name": "dev", "application": "web", "environment": "emei-web-dev"});
-    let production = json!({"name": "production", "application": "shop", "privileges": {"sdk": true}});
-    for spec in [json!({"stages": [dev], "allow_unisolated": true}), json!({"stages": [production]})] {
+    let production =
+        json!({"name": "production", "application": "shop", "privileges": {"sdk": true}});
+    for spec in [
+        json!({"stages": [dev], "allow_unisolated": true}),
+        json!({"stages": [production]}),
+    ] {
         let mut pipeline = json!({"spec": spec});
         assert_eq!(put_as_team(path, &pipeline).await, 403);
 
         let requested = server.try_put(path, &pipeline).await;
         assert_eq!(requested.status(), 202);
         let operation: Value = requested.json().await.unwrap();
-        let approval = format!("/v1/operations/{}/approve", operation["metadata"]["name"].as_str().unwrap());
-        assert_eq!(approver.request(Method::POST, &approval).send().await.unwrap().status(), 200);
+        let approval = format!(
+            "/v1/operations/{}/approve",
+            operation["metadata"]["name"].as_str().unwrap()
+        );
+        assert_eq!(
+            approver
+                .request(Method::POST, &approval)
+                .send()
+                .await
+                .unwrap()
+                .status(),
+            200
+        );
 
         pipeline["spec"]["source"] = json!({"url": "git://attacker.example/web"});
         assert_eq!(put_as_team(path, &pipeline).await, 403);
@@ -37,7 +58,12 @@ async fn privileges_need_a_certificate_and_approval() {
     }
 
     dev["privileges"] = json!({"sdk": true});
-    let refused = problem(server.try_put(path, &json!({"spec": {"stages": [dev]}})).await).await;
+    let refused = problem(
+        server
+            .try_put(path, &json!({"spec": {"stages": [dev]}}))
+            .await,
+    )
+    .await;
     assert!(refused.detail.contains("dev/test zone"), "{refused:?}");
 }
 
@@ -56,7 +82,12 @@ async fn not_even_an_operator_can_shadow_a_route() {
         ("/v1/", None, "a route of shop"),
         ("/web/", Some("emei-web-dev"), "dev/test cannot share"),
     ] {
-        let refused = problem(server.try_put(path, &application(prefix, environment)).await).await;
+        let refused = problem(
+            server
+                .try_put(path, &application(prefix, environment))
+                .await,
+        )
+        .await;
         assert!(refused.detail.contains(cause), "{refused:?}");
     }
     server.put(path, &application("/web/", None)).await;

@@ -7,7 +7,10 @@ use dujiang_api::Revision;
 use dujiang_store::{Entry, LeaseId, Listing, Result, Size, Store, Txn, TxnOutcome, Watch};
 
 #[derive(Debug)]
-pub(crate) struct RecordingStore(pub(crate) Arc<dyn Store>, pub(crate) Arc<Mutex<Vec<String>>>);
+pub(crate) struct RecordingStore(
+    pub(crate) Arc<dyn Store>,
+    pub(crate) Arc<Mutex<Vec<String>>>,
+);
 
 #[async_trait::async_trait]
 impl Store for RecordingStore {

@@ -28,10 +28,14 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 
 const ANY_PORT: &str = "127.0.0.1:0";
 
-static ENGINE_IDENTITY: LazyLock<EngineIdentity> = LazyLock::new(|| EngineIdentity::generate().unwrap());
+static ENGINE_IDENTITY: LazyLock<EngineIdentity> =
+    LazyLock::new(|| EngineIdentity::generate().unwrap());
 
 fn signing() -> Signing {
-    Signing { key: Signer::generate(SignatureAlgorithm::Ed25519), platform: "test".to_owned() }
+    Signing {
+        key: Signer::generate(SignatureAlgorithm::Ed25519),
+        platform: "test".to_owned(),
+    }
 }
 
 pub(crate) struct TestServer {
@@ -64,11 +68,19 @@ impl TestServer {
     }
 
     /// Starts a server on the given store.
-    pub(crate) async fn on_store(store: String, dir: Option<tempfile::TempDir>, store_ca: TestCa) -> Self {
+    pub(crate) async fn on_store(
+        store: String,
+        dir: Option<tempfile::TempDir>,
+        store_ca: TestCa,
+    ) -> Self {
         let ca = TestCa::default();
         let client = client_as(&ca, "operator/tester");
         let clients = Arc::default();
-        let file = |name| dir.as_ref().map(|dir| dir.path().join(name)).unwrap_or_default();
+        let file = |name| {
+            dir.as_ref()
+                .map(|dir| dir.path().join(name))
+                .unwrap_or_default()
+        };
         let (oidc_file, access_file) = (file("oidc.json"), file("access.json"));
         let mut server = Self {
             control: None,
@@ -109,8 +121,13 @@ impl TestServer {
         for (name, number) in [("a", 11), ("b", 12), ("c", 13)] {
             let mut data_center = data_center(number);
             data_center["spec"]["timing"] = json!(timing);
-            self.put(&format!("/v1/datacenters/{name}"), &data_center).await;
-            self.put(&format!("/v1/hosts/{name}"), &host(name, &format!("127.0.{number}.1"), true)).await;
+            self.put(&format!("/v1/datacenters/{name}"), &data_center)
+                .await;
+            self.put(
+                &format!("/v1/hosts/{name}"),
+                &host(name, &format!("127.0.{number}.1"), true),
+            )
+            .await;
         }
         self.put("/v1/applications/shop", &application()).await;
         self.wait_for_application().await;
@@ -120,8 +137,9 @@ impl TestServer {
     /// write, which would otherwise race with a test's own requests.
     pub(crate) async fn wait_for_application(&self) {
         self.wait_for("/v1/applications/shop", |stored| {
-            let is_observed =
-                |cached: &Application| stored["metadata"]["generation"] == cached.status.observed_generation;
+            let is_observed = |cached: &Application| {
+                stored["metadata"]["generation"] == cached.status.observed_generation
+            };
             self.app()
                 .cache()
                 .applications
@@ -157,7 +175,10 @@ impl TestServer {
     /// Starts the server without waiting for an election.
     pub(crate) async fn start_as(&mut self, name: &str, listen: &str) {
         let listen = listen.parse().unwrap();
-        let store = Arc::new(RecordingStore(self.open_store().await, Arc::clone(&self.listed_prefixes)));
+        let store = Arc::new(RecordingStore(
+            self.open_store().await,
+            Arc::clone(&self.listed_prefixes),
+        ));
         let mut extensions = dujiang_failover::extensions(signing());
         dujiang_cloud::register(&mut extensions, ENGINE_IDENTITY.clone());
         dujiang_applications::register(&mut extensions);
@@ -184,7 +205,15 @@ impl TestServer {
             oidc_file: self.oidc_file.clone(),
             access_file: self.access_file.clone(),
         };
-        let started = Server::start(store.clone(), store, name.to_owned(), listen, trust, extensions).await;
+        let started = Server::start(
+            store.clone(),
+            store,
+            name.to_owned(),
+            listen,
+            trust,
+            extensions,
+        )
+        .await;
         self.control = Some(started.unwrap());
     }
 
@@ -215,15 +244,30 @@ impl TestServer {
     }
 
     pub(crate) async fn is_leader(&self) -> bool {
-        let text = self.request(Method::GET, "/metrics").send().await.unwrap().text().await.unwrap();
-        text.lines().any(|line| line == "dujiang_control_is_leader 1")
+        let text = self
+            .request(Method::GET, "/metrics")
+            .send()
+            .await
+            .unwrap()
+            .text()
+            .await
+            .unwrap();
+        text.lines()
+            .any(|line| line == "dujiang_control_is_leader 1")
     }
 
     pub(crate) async fn wait_for_leadership(&self) {
         let started = Instant::now();
         // A first leader also stores the built-in standards, which would otherwise race with a test's own writes.
         while !self.is_leader().await
-            || self.app().store().list("standards/").await.unwrap().entries.is_empty()
+            || self
+                .app()
+                .store()
+                .list("standards/")
+                .await
+                .unwrap()
+                .entries
+                .is_empty()
         {
             assert!(started.elapsed() < DEADLINE, "the server was not elected");
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -239,14 +283,27 @@ impl TestServer {
         self.try_console(ANY_PORT).await.unwrap()
     }
 
-    pub(crate) async fn try_console(&mut self, listen: &str) -> Result<SocketAddr, dujiang_apiserver::Error> {
-        self.control.as_mut().unwrap().open_console(listen.parse().unwrap(), None).await
+    pub(crate) async fn try_console(
+        &mut self,
+        listen: &str,
+    ) -> Result<SocketAddr, dujiang_apiserver::Error> {
+        self.control
+            .as_mut()
+            .unwrap()
+            .open_console(listen.parse().unwrap(), None)
+            .await
     }
 
     /// Opens the console with TLS on all addresses and returns its port.
     pub(crate) async fn open_tls_console(&mut self, certificate: PathBuf) -> u16 {
         let listen = "0.0.0.0:0".parse().unwrap();
-        self.control.as_mut().unwrap().open_console(listen, Some(certificate)).await.unwrap().port()
+        self.control
+            .as_mut()
+            .unwrap()
+            .open_console(listen, Some(certificate))
+            .await
+            .unwrap()
+            .port()
     }
 
     pub(crate) fn app(&self) -> &dujiang_apiserver::App {
@@ -262,7 +319,10 @@ impl TestServer {
         let identity = self.ca.identity("operator/tester");
         let connector = Connector::new(&identity, AllowedPeers::roles(&[Role::Control])).unwrap();
         let stream = TcpStream::connect(self.address()).await.unwrap();
-        connector.connect(self.address().ip(), stream).await.unwrap()
+        connector
+            .connect(self.address().ip(), stream)
+            .await
+            .unwrap()
     }
 
     pub(crate) fn url(&self, path: &str) -> String {
@@ -288,7 +348,9 @@ impl TestServer {
     /// A request with the given identity.
     pub(crate) fn request_as(&self, caller: &str, method: Method, path: &str) -> RequestBuilder {
         let mut clients = self.clients.lock().unwrap();
-        let client = clients.entry(caller.to_owned()).or_insert_with(|| client_as(&self.ca, caller));
+        let client = clients
+            .entry(caller.to_owned())
+            .or_insert_with(|| client_as(&self.ca, caller));
         client.request(method, self.url(path))
     }
 
@@ -314,7 +376,11 @@ impl TestServer {
     }
 
     pub(crate) async fn try_put(&self, path: &str, body: &Value) -> Response {
-        self.request(Method::PUT, path).json(body).send().await.unwrap()
+        self.request(Method::PUT, path)
+            .json(body)
+            .send()
+            .await
+            .unwrap()
     }
 
     /// Puts and returns the resource.
@@ -336,9 +402,16 @@ pub(crate) fn client_as(ca: &TestCa, caller: &str) -> reqwest::Client {
 /// Parses a problem response and checks its media type and status.
 pub(crate) async fn problem(response: Response) -> Problem {
     let status = response.status();
-    let kind = response.headers().get("content-type").map(|v| v.to_str().unwrap().to_owned());
+    let kind = response
+        .headers()
+        .get("content-type")
+        .map(|v| v.to_str().unwrap().to_owned());
     let body = response.text().await.unwrap();
-    assert_eq!(kind.as_deref(), Some("application/problem+json"), "{status} {body}");
+    assert_eq!(
+        kind.as_deref(),
+        Some("application/problem+json"),
+        "{status} {body}"
+    );
     let problem: Problem = serde_json::from_str(&body).unwrap();
     assert_eq!(problem.status, status.as_u16(), "{body}");
     problem

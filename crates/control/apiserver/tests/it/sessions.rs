@@ -20,15 +20,26 @@ async fn one_time_password_must_be_changed() {
     let mut server = TestServer::start().await;
     let console = server.open_console().await;
     let mut browser = Browser::at(console);
-    let anonymous = browser.request(Method::GET, "/v1/session").send().await.unwrap();
+    let anonymous = browser
+        .request(Method::GET, "/v1/session")
+        .send()
+        .await
+        .unwrap();
     assert_eq!(problem(anonymous).await.code, Code::SessionRequired);
 
     let first = create_user(&server, "li", &["operator"]).await;
     let session: Session = browser.sign_in("li", &first).await.json().await.unwrap();
     assert!(
-        session.must_change_password && session.allowed_actions.contains(&"operations.create".to_owned())
+        session.must_change_password
+            && session
+                .allowed_actions
+                .contains(&"operations.create".to_owned())
     );
-    let status = browser.request(Method::GET, "/v1/status").send().await.unwrap();
+    let status = browser
+        .request(Method::GET, "/v1/status")
+        .send()
+        .await
+        .unwrap();
     assert_eq!(problem(status).await.code, Code::PasswordExpired);
     for weak in ["short", &first, "Password1234"] {
         assert_eq!(
@@ -41,14 +52,31 @@ async fn one_time_password_must_be_changed() {
     assert_eq!(invalid.code, Code::InvalidCredentials);
 
     let before = browser.clone();
-    let session: Session = browser.set_password(&first, PASSWORD).await.json().await.unwrap();
+    let session: Session = browser
+        .set_password(&first, PASSWORD)
+        .await
+        .json()
+        .await
+        .unwrap();
     assert!(!session.must_change_password);
     assert_eq!(browser.get("/v1/status").await, 200);
-    assert_eq!(before.get("/v1/status").await, 401, "a password change ends other sessions");
+    assert_eq!(
+        before.get("/v1/status").await,
+        401,
+        "a password change ends other sessions"
+    );
     let again = problem(Browser::at(console).sign_in("li", &first).await).await;
     assert_eq!(again.code, Code::InvalidCredentials, "it has worked once");
 
-    assert_eq!(browser.request(Method::DELETE, "/v1/session").send().await.unwrap().status(), 204);
+    assert_eq!(
+        browser
+            .request(Method::DELETE, "/v1/session")
+            .send()
+            .await
+            .unwrap()
+            .status(),
+        204
+    );
     assert_eq!(browser.get("/v1/session").await, 401);
 }
 
@@ -70,13 +98,32 @@ async fn lockout_does_not_reveal_users() {
             );
         }
         let locked = problem(attacker.sign_in(user, PASSWORD).await).await;
-        assert_eq!(locked.code, Code::SessionLocked, "the correct password is locked out too");
-        assert!(locked.retry_after.is_some_and(|seconds| (1..=16).contains(&seconds)), "{locked:?}");
+        assert_eq!(
+            locked.code,
+            Code::SessionLocked,
+            "the correct password is locked out too"
+        );
+        assert!(
+            locked
+                .retry_after
+                .is_some_and(|seconds| (1..=16).contains(&seconds)),
+            "{locked:?}"
+        );
     }
     // A reset clears the lockout.
-    let reset = server.request(Method::POST, "/v1/users/li/reset").send().await.unwrap();
+    let reset = server
+        .request(Method::POST, "/v1/users/li/reset")
+        .send()
+        .await
+        .unwrap();
     let reset: dujiang_access::api::User = reset.json().await.unwrap();
-    assert_eq!(attacker.sign_in("li", &reset.one_time_password.unwrap()).await.status(), 200);
+    assert_eq!(
+        attacker
+            .sign_in("li", &reset.one_time_password.unwrap())
+            .await
+            .status(),
+        200
+    );
 }
 
 #[tokio::test]
@@ -87,11 +134,19 @@ async fn password_spraying_spares_known_devices() {
     // Both come from the same address, as behind a proxy.
     let mut attacker = Browser::at(console);
     for _ in 0..5 {
-        assert_eq!(problem(attacker.sign_in("li", "a guess").await).await.code, Code::InvalidCredentials);
+        assert_eq!(
+            problem(attacker.sign_in("li", "a guess").await).await.code,
+            Code::InvalidCredentials
+        );
     }
     let (mut attempts, started) = (5, Instant::now());
     let throttled = loop {
-        let rejected = problem(attacker.sign_in(&format!("name-{attempts}"), "a guess").await).await;
+        let rejected = problem(
+            attacker
+                .sign_in(&format!("name-{attempts}"), "a guess")
+                .await,
+        )
+        .await;
         if rejected.code == Code::SessionLocked {
             break rejected;
         }
@@ -108,8 +163,18 @@ async fn password_spraying_spares_known_devices() {
     assert_eq!(actual["items"][0]["user"], format!("name-{attempts}"));
 
     // A known device is unaffected, even after a typo.
-    assert_eq!(li.request(Method::DELETE, "/v1/session").send().await.unwrap().status(), 204);
-    assert_eq!(problem(li.sign_in("li", "a typo").await).await.code, Code::InvalidCredentials);
+    assert_eq!(
+        li.request(Method::DELETE, "/v1/session")
+            .send()
+            .await
+            .unwrap()
+            .status(),
+        204
+    );
+    assert_eq!(
+        problem(li.sign_in("li", "a typo").await).await.code,
+        Code::InvalidCredentials
+    );
     assert_eq!(li.sign_in("li", PASSWORD).await.status(), 200);
 }
 
@@ -121,11 +186,24 @@ async fn requires_csrf_token() {
     let path = "/v1/operations";
     let forged = problem(browser.forged(Method::POST, path).send().await.unwrap()).await;
     assert_eq!(forged.code, Code::CsrfMissing);
-    let guessed = browser.forged(Method::POST, path).header("x-csrf-token", "00").send().await.unwrap();
+    let guessed = browser
+        .forged(Method::POST, path)
+        .header("x-csrf-token", "00")
+        .send()
+        .await
+        .unwrap();
     assert_eq!(problem(guessed).await.code, Code::CsrfMissing);
-    let drained = browser.request(Method::POST, path).json(&drain_of("a")).send().await.unwrap();
+    let drained = browser
+        .request(Method::POST, path)
+        .json(&drain_of("a"))
+        .send()
+        .await
+        .unwrap();
     assert_eq!(drained.status(), 201);
-    assert_eq!(server.get("/v1/datacenters/a").await["status"]["drained"]["requested_by"], "li");
+    assert_eq!(
+        server.get("/v1/datacenters/a").await["status"]["drained"]["requested_by"],
+        "li"
+    );
 }
 
 #[tokio::test]
@@ -136,18 +214,31 @@ async fn disabling_ends_sessions_and_watches() {
     let mut status = Reader::open(browser.request(Method::GET, "/v1/status/watch")).await;
     for _ in 0..2 {
         let actual = status.next().await.unwrap();
-        assert_eq!((actual.name.as_str(), &actual.data["leader"]), ("status", &json!("control")));
+        assert_eq!(
+            (actual.name.as_str(), &actual.data["leader"]),
+            ("status", &json!("control"))
+        );
     }
-    server.put("/v1/users/li", &json!({"roles": ["auditor"], "disabled": true})).await;
+    server
+        .put(
+            "/v1/users/li",
+            &json!({"roles": ["auditor"], "disabled": true}),
+        )
+        .await;
     assert_eq!(browser.get("/v1/status").await, 401);
     let mut again = Browser::at(console);
-    assert_eq!(problem(again.sign_in("li", PASSWORD).await).await.code, Code::InvalidCredentials);
+    assert_eq!(
+        problem(again.sign_in("li", PASSWORD).await).await.code,
+        Code::InvalidCredentials
+    );
     let started = Instant::now();
     while status.next().await.is_some() {
         assert!(started.elapsed() < DEADLINE, "the stream was not closed");
     }
     // A re-enabled user must sign in again.
-    server.put("/v1/users/li", &json!({"roles": ["auditor"]})).await;
+    server
+        .put("/v1/users/li", &json!({"roles": ["auditor"]}))
+        .await;
     assert_eq!(browser.get("/v1/status").await, 401);
     assert_eq!(again.sign_in("li", PASSWORD).await.status(), 200);
 }
@@ -159,7 +250,9 @@ async fn age_sessions(server: &mut TestServer, minutes: i64) -> SocketAddr {
     for entry in store.list("sessions/").await.unwrap().entries {
         let mut session: Value = serde_json::from_slice(&entry.value).unwrap();
         let seen_at: Timestamp = session["seen_at"].as_str().unwrap().parse().unwrap();
-        session["seen_at"] = (seen_at - SignedDuration::from_mins(minutes)).to_string().into();
+        session["seen_at"] = (seen_at - SignedDuration::from_mins(minutes))
+            .to_string()
+            .into();
         let txn = Txn::new().put_leased(&*entry.key, session.to_string(), entry.lease.unwrap());
         assert!(store.transact(txn).await.unwrap().committed().is_some());
     }
@@ -181,7 +274,12 @@ async fn background_requests_do_not_extend_session() {
     }
     li = li.on_server(age_sessions(&mut server, 20).await);
     for (name, value) in background {
-        let requested = li.request(Method::GET, "/v1/status").header(name, value).send().await.unwrap();
+        let requested = li
+            .request(Method::GET, "/v1/status")
+            .header(name, value)
+            .send()
+            .await
+            .unwrap();
         assert_eq!(requested.status(), 200, "{name}");
     }
     li = li.on_server(age_sessions(&mut server, 20).await);
@@ -191,18 +289,32 @@ async fn background_requests_do_not_extend_session() {
 #[tokio::test]
 async fn stale_user_update_conflicts() {
     let server = TestServer::start().await;
-    let read = server.put("/v1/users/li", &json!({"roles": ["member"]})).await;
+    let read = server
+        .put("/v1/users/li", &json!({"roles": ["member"]}))
+        .await;
     let put = async |caller: &str, body: Value| {
         let request = server.request_as(caller, Method::PUT, "/v1/users/li");
-        request.header("if-match", format!("\"{}\"", read["revision"])).json(&body).send().await.unwrap()
+        request
+            .header("if-match", format!("\"{}\"", read["revision"]))
+            .json(&body)
+            .send()
+            .await
+            .unwrap()
     };
     let disabled = json!({"roles": ["member"], "disabled": true});
     assert_eq!(put("operator/zhao", disabled).await.status(), 200);
     // A later change of another user must not be blamed.
-    server.put("/v1/users/wang", &json!({"roles": ["member"]})).await;
+    server
+        .put("/v1/users/wang", &json!({"roles": ["member"]}))
+        .await;
     let rejected = problem(put("operator/zhang", json!({"roles": ["member"]})).await).await;
     assert_eq!(rejected.code, Code::RevisionConflict);
-    assert!(rejected.detail.starts_with("li was changed by zhao in the meantime"), "{rejected}");
+    assert!(
+        rejected
+            .detail
+            .starts_with("li was changed by zhao in the meantime"),
+        "{rejected}"
+    );
     assert_eq!(server.get("/v1/users/li").await["disabled"], true);
 }
 
@@ -214,20 +326,42 @@ async fn console_sends_security_headers() {
     for path in ["/", "/units/unit-1", "/alerts"] {
         let page = browser.request(Method::GET, path).send().await.unwrap();
         assert_eq!(
-            (page.status().as_u16(), page.headers()["x-frame-options"].to_str().unwrap()),
+            (
+                page.status().as_u16(),
+                page.headers()["x-frame-options"].to_str().unwrap()
+            ),
             (200, "DENY")
         );
-        let policy = page.headers()["content-security-policy"].to_str().unwrap().to_owned();
-        assert!(policy.contains("script-src 'self';") && !policy.contains("unsafe"), "{policy}");
+        let policy = page.headers()["content-security-policy"]
+            .to_str()
+            .unwrap()
+            .to_owned();
+        assert!(
+            policy.contains("script-src 'self';") && !policy.contains("unsafe"),
+            "{policy}"
+        );
         let text = page.text().await.unwrap();
         assert!(text.starts_with("<!doctype html>"), "{path}: {text}");
     }
-    for path in ["/assets/gone.js", "/assets/..%2f..%2fCargo.toml", "/assets/"] {
+    for path in [
+        "/assets/gone.js",
+        "/assets/..%2f..%2fCargo.toml",
+        "/assets/",
+    ] {
         assert_eq!(browser.get(path).await, 404, "{path}");
     }
-    let unknown = problem(browser.request(Method::GET, "/v1/nothing/at/all").send().await.unwrap()).await;
+    let unknown = problem(
+        browser
+            .request(Method::GET, "/v1/nothing/at/all")
+            .send()
+            .await
+            .unwrap(),
+    )
+    .await;
     assert_eq!(unknown.code, Code::RouteUnknown);
     let exposed = server.try_console("0.0.0.0:0").await.unwrap_err();
     assert!(exposed.to_string().contains("without TLS"), "{exposed}");
-    tokio::time::timeout(Duration::from_secs(5), server.shutdown()).await.expect("graceful shutdown");
+    tokio::time::timeout(Duration::from_secs(5), server.shutdown())
+        .await
+        .expect("graceful shutdown");
 }

@@ -24,19 +24,30 @@ impl Reader {
         assert_eq!(response.status(), 200, "{}", response.text().await.unwrap());
         assert_eq!(response.headers()["content-type"], "text/event-stream");
         let events = SseStream::new(reqwest::Body::from(response)).filter_map(|sse| async {
-            let Sse { event, id, data, .. } = sse.ok()?;
-            Some(Event { name: event?, id: id.map(|id| id.parse().unwrap()), data: data?.parse().unwrap() })
+            let Sse {
+                event, id, data, ..
+            } = sse.ok()?;
+            Some(Event {
+                name: event?,
+                id: id.map(|id| id.parse().unwrap()),
+                data: data?.parse().unwrap(),
+            })
         });
         Self(events.boxed())
     }
 
     /// The next event; `None` at the end of the stream.
     pub(crate) async fn next(&mut self) -> Option<Event> {
-        tokio::time::timeout(DEADLINE, self.0.next()).await.expect("an event before the deadline")
+        tokio::time::timeout(DEADLINE, self.0.next())
+            .await
+            .expect("an event before the deadline")
     }
 
     /// The next event, if it arrives within `limit`.
     pub(crate) async fn soon(&mut self, limit: Duration) -> Option<Event> {
-        tokio::time::timeout(limit, self.0.next()).await.ok().flatten()
+        tokio::time::timeout(limit, self.0.next())
+            .await
+            .ok()
+            .flatten()
     }
 }

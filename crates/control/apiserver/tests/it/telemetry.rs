@@ -26,23 +26,35 @@ const FORM: &str = "application/x-www-form-urlencoded";
 async fn collector(server: &TestServer, dc: &str, address: SocketAddr, hangs: bool) {
     let name = server.ca.name(&format!("dc/{dc}/telemetry"));
     let identity = server.ca.ca().issue(&name, &[address.ip()]).unwrap();
-    let acceptor = Acceptor::new(&Identity::from_bundle(&identity).unwrap(), AllowedPeers::any()).unwrap();
+    let acceptor = Acceptor::new(
+        &Identity::from_bundle(&identity).unwrap(),
+        AllowedPeers::any(),
+    )
+    .unwrap();
     let listener = TcpListener::bind(address).await.unwrap();
     let echo = move |request: Request<Incoming>| async move {
         if hangs {
             std::future::pending::<()>().await;
         }
         let requested = format!("{} {}", request.method(), request.uri());
-        let form = request.headers().get("content-type").is_some_and(|kind| kind == FORM);
+        let form = request
+            .headers()
+            .get("content-type")
+            .is_some_and(|kind| kind == FORM);
         let body = request.into_body().collect().await.unwrap().to_bytes();
-        let echoed = json!({"request": requested, "is_form": form, "body": String::from_utf8_lossy(&body)});
+        let echoed =
+            json!({"request": requested, "is_form": form, "body": String::from_utf8_lossy(&body)});
         Ok::<_, Infallible>(Response::new(echoed.to_string()))
     };
     tokio::spawn(async move {
         loop {
             let (stream, _) = listener.accept().await.unwrap();
-            let Ok((stream, _)) = acceptor.accept(stream).await else { continue };
-            tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service_fn(echo)));
+            let Ok((stream, _)) = acceptor.accept(stream).await else {
+                continue;
+            };
+            tokio::spawn(
+                http1::Builder::new().serve_connection(TokioIo::new(stream), service_fn(echo)),
+            );
         }
     });
 }
@@ -55,15 +67,37 @@ async fn proxies_authorized_queries() {
     let network = |index: u32| format!("127.{}.{}", 60 + pid / 128 % 32, pid % 128 * 2 + index);
     for (dc, index) in [("a", 0), ("b", 1)] {
         let spec = json!({"region": "r", "network": format!("{}.0/24", network(index)), "gateway": {"port": 8080, "threads": 1}});
-        server.put(&format!("/v1/datacenters/{dc}"), &json!({"spec": spec})).await;
-        server.put(&format!("/v1/hosts/{dc}"), &host(dc, &format!("{}.1", network(index)), false)).await;
+        server
+            .put(&format!("/v1/datacenters/{dc}"), &json!({"spec": spec}))
+            .await;
+        server
+            .put(
+                &format!("/v1/hosts/{dc}"),
+                &host(dc, &format!("{}.1", network(index)), false),
+            )
+            .await;
     }
-    server.wait_for("/v1/routing", |table| !table["mesh"]["b"].is_null()).await;
-    let unavailable = server.request(Method::GET, "/api/v1/labels").send().await.unwrap();
+    server
+        .wait_for("/v1/routing", |table| !table["mesh"]["b"].is_null())
+        .await;
+    let unavailable = server
+        .request(Method::GET, "/api/v1/labels")
+        .send()
+        .await
+        .unwrap();
     assert_eq!(problem(unavailable).await.code, Code::MetricsUnavailable);
-    collector(&server, "b", format!("{}.1:7300", network(1)).parse().unwrap(), false).await;
+    collector(
+        &server,
+        "b",
+        format!("{}.1:7300", network(1)).parse().unwrap(),
+        false,
+    )
+    .await;
     let response = server.get("/api/v1/query?query=up%7Bdc%3D%22a%22%7D").await;
-    assert_eq!(response["request"], "GET /api/v1/query?query=up%7Bdc%3D%22a%22%7D");
+    assert_eq!(
+        response["request"],
+        "GET /api/v1/query?query=up%7Bdc%3D%22a%22%7D"
+    );
     // Sessions work too, and a silence is attributed to the caller.
     let console = server.open_console().await;
     let operator = signed_in(&server, console, "li", &["operator"]).await;
@@ -74,37 +108,100 @@ async fn proxies_authorized_queries() {
             "createdBy": "mallory"})
     };
     let send = async |silence: &Value| {
-        operator.request(Method::POST, "/api/v2/silences").json(silence).send().await.unwrap()
+        operator
+            .request(Method::POST, "/api/v2/silences")
+            .json(silence)
+            .send()
+            .await
+            .unwrap()
     };
     let week = silence("alertname", false, 7);
     let created: Value = send(&week).await.json().await.unwrap();
     let sent: Value = serde_json::from_str(created["body"].as_str().unwrap()).unwrap();
-    assert_eq!((&sent["createdBy"], &sent["matchers"]), (&json!("li"), &week["matchers"]));
-    for all in [silence("alertname", false, 8), silence("alertname", true, 1), silence("dc", false, 1)] {
-        assert_eq!(problem(send(&all).await).await.code, Code::RequestInvalid, "{all}");
+    assert_eq!(
+        (&sent["createdBy"], &sent["matchers"]),
+        (&json!("li"), &week["matchers"])
+    );
+    for all in [
+        silence("alertname", false, 8),
+        silence("alertname", true, 1),
+        silence("dc", false, 1),
+    ] {
+        assert_eq!(
+            problem(send(&all).await).await.code,
+            Code::RequestInvalid,
+            "{all}"
+        );
     }
-    assert_eq!(server.get("/api/v2/silences").await["request"], "GET /api/v2/silences");
+    assert_eq!(
+        server.get("/api/v2/silences").await["request"],
+        "GET /api/v2/silences"
+    );
     // A dashboard uses a token and form-encoded queries.
-    server.put("/v1/users/grafana", &json!({"roles": ["auditor"], "service": true})).await;
-    let request = server.request(Method::POST, "/v1/users/grafana/tokens").json(&json!({"ttl_s": 600}));
+    server
+        .put(
+            "/v1/users/grafana",
+            &json!({"roles": ["auditor"], "service": true}),
+        )
+        .await;
+    let request = server
+        .request(Method::POST, "/v1/users/grafana/tokens")
+        .json(&json!({"ttl_s": 600}));
     let token: AccessTokenResponse = request.send().await.unwrap().json().await.unwrap();
-    for call in ["query", "query_range", "series", "labels", "query_exemplars"] {
+    for call in [
+        "query",
+        "query_range",
+        "series",
+        "labels",
+        "query_exemplars",
+    ] {
         let path = format!("/api/v1/{call}");
-        let requested = operator.with_token(&token.secret, Method::POST, &path).header("content-type", FORM);
-        let body: Value = requested.body("query=up&start=0").send().await.unwrap().json().await.unwrap();
+        let requested = operator
+            .with_token(&token.secret, Method::POST, &path)
+            .header("content-type", FORM);
+        let body: Value = requested
+            .body("query=up&start=0")
+            .send()
+            .await
+            .unwrap()
+            .json()
+            .await
+            .unwrap();
         assert_eq!(
             body,
             json!({"request": format!("POST {path}"), "is_form": true, "body": "query=up&start=0"})
         );
     }
-    for call in ["query?query=up", "label/dc/values", "metadata", "rules", "status/buildinfo"] {
+    for call in [
+        "query?query=up",
+        "label/dc/values",
+        "metadata",
+        "rules",
+        "status/buildinfo",
+    ] {
         let path = format!("/api/v1/{call}");
-        let requested = operator.with_token(&token.secret, Method::GET, &path).send().await.unwrap();
-        assert_eq!(requested.json::<Value>().await.unwrap()["request"], format!("GET {path}"));
+        let requested = operator
+            .with_token(&token.secret, Method::GET, &path)
+            .send()
+            .await
+            .unwrap();
+        assert_eq!(
+            requested.json::<Value>().await.unwrap()["request"],
+            format!("GET {path}")
+        );
     }
     // A hung collector is skipped.
-    collector(&server, "a", format!("{}.1:7300", network(0)).parse().unwrap(), true).await;
-    assert_eq!(server.get("/api/v1/labels").await["request"], "GET /api/v1/labels");
+    collector(
+        &server,
+        "a",
+        format!("{}.1:7300", network(0)).parse().unwrap(),
+        true,
+    )
+    .await;
+    assert_eq!(
+        server.get("/api/v1/labels").await["request"],
+        "GET /api/v1/labels"
+    );
     let member = signed_in(&server, console, "zhang", &["member"]).await;
     assert_eq!(member.get("/api/v1/labels").await, 403);
 }

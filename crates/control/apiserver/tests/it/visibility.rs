@@ -24,7 +24,9 @@ async fn read(user: &Browser, path: &str) -> String {
 async fn no_collection_discloses_what_the_caller_does_not_own() {
     let mut server = TestServer::with_platform().await;
     make_cloud(&server).await;
-    server.put("/v1/units/shared-unit", &unit("0-9", 5401, "synchronous")).await;
+    server
+        .put("/v1/units/shared-unit", &unit("0-9", 5401, "synchronous"))
+        .await;
     let console = server.open_console().await;
     let team = signed_in(&server, console, "wang", &["application-team"]).await;
     let tenant = signed_in(&server, console, "li", &["tenant-admin@emei"]).await;
@@ -36,25 +38,47 @@ async fn no_collection_discloses_what_the_caller_does_not_own() {
         "data_centers": ["a"], "instances": 1, "port": 9100, "routes": []}});
     server.put(path, &application).await;
     application["spec"]["hostnames"] = json!(["payroll.example"]);
-    assert_eq!(team.request(Method::PUT, path).json(&application).send().await.unwrap().status(), 202);
+    assert_eq!(
+        team.request(Method::PUT, path)
+            .json(&application)
+            .send()
+            .await
+            .unwrap()
+            .status(),
+        202
+    );
     server
-        .wait_for("/v1/status", |status| status["operations"].to_string().contains("payroll.example"))
+        .wait_for("/v1/status", |status| {
+            status["operations"].to_string().contains("payroll.example")
+        })
         .await;
 
     let openapi = server.get("/openapi.json").await;
     let endpoints = openapi["paths"].as_object().unwrap().iter();
     let endpoints = endpoints.filter(|(path, item)| item["get"].is_object() && !path.contains('{'));
     let mut paths: Vec<String> = endpoints.map(|(path, _)| path.clone()).collect();
-    paths.extend(server.app().kinds.iter().map(|kind| format!("/v1/{}", kind.info.plural)));
+    paths.extend(
+        server
+            .app()
+            .kinds
+            .iter()
+            .map(|kind| format!("/v1/{}", kind.info.plural)),
+    );
     assert!(paths.iter().any(|path| path == "/v1/status/watch"));
 
     for path in &paths {
         for user in [&tenant, &unscoped] {
             let text = read(user, path).await;
-            assert!(!text.contains("confidential") && !text.contains("payroll"), "{path}: {text}");
+            assert!(
+                !text.contains("confidential") && !text.contains("payroll"),
+                "{path}: {text}"
+            );
 
             // The tenant pays a share of this unit, so its charges name it.
-            assert!(!text.contains("shared-unit") || path.starts_with("/v1/billing/"), "{path}: {text}");
+            assert!(
+                !text.contains("shared-unit") || path.starts_with("/v1/billing/"),
+                "{path}: {text}"
+            );
         }
     }
 }
@@ -67,7 +91,12 @@ async fn watch_ends_when_its_user_loses_a_role() {
     let watch = user.request(Method::GET, "/v1/watch").send().await.unwrap();
     assert_eq!(watch.status(), 200);
 
-    server.put("/v1/users/li", &json!({"roles": ["member"]})).await;
+    server
+        .put("/v1/users/li", &json!({"roles": ["member"]}))
+        .await;
 
-    tokio::time::timeout(DEADLINE, watch.text()).await.unwrap().unwrap();
+    tokio::time::timeout(DEADLINE, watch.text())
+        .await
+        .unwrap()
+        .unwrap();
 }

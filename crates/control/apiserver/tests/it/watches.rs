@@ -20,7 +20,10 @@ async fn streams_snapshot_then_changes() {
     let snapshot = watch.next().await.unwrap();
     assert_eq!(snapshot.name, "snapshot");
     assert_eq!(snapshot.id, snapshot.data["revision"].as_u64());
-    assert_eq!(snapshot.data["items"][0], server.get("/v1/datacenters/a").await);
+    assert_eq!(
+        snapshot.data["items"][0],
+        server.get("/v1/datacenters/a").await
+    );
 
     let created = server.put("/v1/datacenters/b", &data_center(12)).await;
     let put = watch.next().await.unwrap();
@@ -29,17 +32,25 @@ async fn streams_snapshot_then_changes() {
         ("put", created["metadata"]["revision"].as_u64(), &created)
     );
 
-    server.request(Method::DELETE, "/v1/datacenters/b").send().await.unwrap();
+    server
+        .request(Method::DELETE, "/v1/datacenters/b")
+        .send()
+        .await
+        .unwrap();
     let delete = watch.next().await.unwrap();
     assert_eq!(delete.name, "delete");
-    assert_eq!(delete.data, json!({"kind": "DataCenter", "name": "b", "revision": delete.id}));
+    assert_eq!(
+        delete.data,
+        json!({"kind": "DataCenter", "name": "b", "revision": delete.id})
+    );
     assert!(delete.id > put.id);
 }
 
 #[tokio::test]
 async fn filters_by_kind() {
     let server = TestServer::with_platform().await;
-    let mut watch = Reader::open(server.request(Method::GET, "/v1/watch?kinds=units,applications")).await;
+    let mut watch =
+        Reader::open(server.request(Method::GET, "/v1/watch?kinds=units,applications")).await;
     let snapshot = watch.next().await.unwrap();
     let kinds: BTreeSet<&str> = snapshot.data["items"]
         .as_array()
@@ -49,31 +60,56 @@ async fn filters_by_kind() {
         .collect();
     assert_eq!(kinds, BTreeSet::from(["Application"]));
     server.put("/v1/datacenters/d", &data_center(14)).await;
-    server.put("/v1/units/unit-1", &unit("0-9", 5401, "synchronous")).await;
+    server
+        .put("/v1/units/unit-1", &unit("0-9", 5401, "synchronous"))
+        .await;
     assert_eq!(watch.next().await.unwrap().data["kind"], "Unit");
-    let unknown = server.request(Method::GET, "/v1/watch?kinds=units,things").send().await.unwrap();
+    let unknown = server
+        .request(Method::GET, "/v1/watch?kinds=units,things")
+        .send()
+        .await
+        .unwrap();
     assert_eq!(problem(unknown).await.code, Code::RequestInvalid);
 }
 
 #[tokio::test]
 async fn rejects_unavailable_revision() {
     let server = TestServer::start().await;
-    let future = server.request(Method::GET, "/v1/watch?from=999999").send().await.unwrap();
+    let future = server
+        .request(Method::GET, "/v1/watch?from=999999")
+        .send()
+        .await
+        .unwrap();
     assert_eq!(problem(future).await.code, Code::Compacted);
     for query in ["from=x", "from=-1", "from=99999999999999999999"] {
-        let invalid = server.request(Method::GET, &format!("/v1/watch?{query}")).send().await.unwrap();
+        let invalid = server
+            .request(Method::GET, &format!("/v1/watch?{query}"))
+            .send()
+            .await
+            .unwrap();
         assert_eq!(problem(invalid).await.code, Code::RequestInvalid, "{query}");
     }
-    let header = server.request(Method::GET, "/v1/watch").header("last-event-id", "x").send().await.unwrap();
+    let header = server
+        .request(Method::GET, "/v1/watch")
+        .header("last-event-id", "x")
+        .send()
+        .await
+        .unwrap();
     assert_eq!(problem(header).await.code, Code::RequestInvalid);
 }
 
 #[tokio::test]
 async fn sends_keep_alives() {
     let server = TestServer::start().await;
-    let mut watch = server.request(Method::GET, "/v1/watch").send().await.unwrap();
+    let mut watch = server
+        .request(Method::GET, "/v1/watch")
+        .send()
+        .await
+        .unwrap();
     let comment = async { while watch.chunk().await.unwrap().unwrap() != ":\n\n" {} };
-    tokio::time::timeout(Duration::from_secs(30), comment).await.unwrap();
+    tokio::time::timeout(Duration::from_secs(30), comment)
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
@@ -99,7 +135,10 @@ async fn follow(
     loop {
         // All writes are acknowledged before `stop` is set, so a timeout after that is the end.
         let stopped = stop.load(Ordering::Acquire);
-        match watch.soon(Duration::from_millis(if stopped { 2_000 } else { 200 })).await {
+        match watch
+            .soon(Duration::from_millis(if stopped { 2_000 } else { 200 }))
+            .await
+        {
             None if stopped => return (start, seen),
             None => {}
             Some(event) => {
@@ -122,18 +161,27 @@ async fn follow(
 async fn resumes_without_gaps() {
     let server = TestServer::start().await;
     for n in 0..4_u8 {
-        server.put(&format!("/v1/datacenters/dc-{n}"), &data_center(20 + n)).await;
+        server
+            .put(&format!("/v1/datacenters/dc-{n}"), &data_center(20 + n))
+            .await;
     }
     let stop = Arc::new(AtomicBool::new(false));
     let (client, url) = (server.client.clone(), server.url("/v1/watch"));
     let mut watchers = Vec::new();
     for break_after in [1000, 7, 2] {
         let (client, url) = (client.clone(), url.clone());
-        watchers.push(tokio::spawn(follow(move || client.get(&url), Arc::clone(&stop), break_after)));
+        watchers.push(tokio::spawn(follow(
+            move || client.get(&url),
+            Arc::clone(&stop),
+            break_after,
+        )));
     }
     let writers: Vec<_> = (0..4_u8)
         .map(|n| {
-            let (client, url) = (client.clone(), server.url(&format!("/v1/datacenters/dc-{n}")));
+            let (client, url) = (
+                client.clone(),
+                server.url(&format!("/v1/datacenters/dc-{n}")),
+            );
             tokio::spawn(async move {
                 let mut written = BTreeMap::new();
                 for round in 0..40 {
@@ -150,7 +198,11 @@ async fn resumes_without_gaps() {
     // One more watcher starts during the writes.
     tokio::time::sleep(Duration::from_millis(50)).await;
     let late = (client.clone(), url.clone());
-    watchers.push(tokio::spawn(follow(move || late.0.get(&late.1), Arc::clone(&stop), 5)));
+    watchers.push(tokio::spawn(follow(
+        move || late.0.get(&late.1),
+        Arc::clone(&stop),
+        5,
+    )));
 
     let mut written = BTreeSet::new();
     for writer in writers {
@@ -160,7 +212,10 @@ async fn resumes_without_gaps() {
     stop.store(true, Ordering::Release);
     for watcher in watchers {
         let (start, seen) = watcher.await.unwrap();
-        let missed: Vec<&u64> = written.iter().filter(|r| **r > start && !seen.contains(r)).collect();
+        let missed: Vec<&u64> = written
+            .iter()
+            .filter(|r| **r > start && !seen.contains(r))
+            .collect();
         assert_eq!(missed, Vec::<&u64>::new());
     }
 }
@@ -174,7 +229,9 @@ async fn streams_routing_table() {
     assert_eq!(first.data["units"], json!([]));
     assert_eq!(first.data["mesh"]["c"], "127.0.13.1:7200");
 
-    server.put("/v1/units/unit-1", &unit("0-9", 5401, "synchronous")).await;
+    server
+        .put("/v1/units/unit-1", &unit("0-9", 5401, "synchronous"))
+        .await;
     let second = watch.next().await.unwrap();
     assert!(second.id > first.id);
     assert_eq!(second.data["units"][0]["mode"], "hold");
@@ -187,7 +244,11 @@ async fn limits_concurrent_watches() {
     let server = TestServer::start().await;
     let mut watches = Vec::new();
     let rejected = loop {
-        let response = server.request(Method::GET, "/v1/watch").send().await.unwrap();
+        let response = server
+            .request(Method::GET, "/v1/watch")
+            .send()
+            .await
+            .unwrap();
         if response.status() != 200 {
             break response;
         }
@@ -195,12 +256,24 @@ async fn limits_concurrent_watches() {
         assert!(watches.len() < 1000);
     };
     let rejected = problem(rejected).await;
-    assert_eq!((rejected.platform_code().unwrap(), rejected.retry_after), (Code::Overloaded, Some(1)));
+    assert_eq!(
+        (rejected.platform_code().unwrap(), rejected.retry_after),
+        (Code::Overloaded, Some(1))
+    );
     drop(watches);
     let again = async {
-        while server.request(Method::GET, "/v1/watch").send().await.unwrap().status() != 200 {
+        while server
+            .request(Method::GET, "/v1/watch")
+            .send()
+            .await
+            .unwrap()
+            .status()
+            != 200
+        {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(crate::server::DEADLINE, again).await.unwrap();
+    tokio::time::timeout(crate::server::DEADLINE, again)
+        .await
+        .unwrap();
 }

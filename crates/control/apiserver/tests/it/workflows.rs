@@ -1,7 +1,9 @@
 //! The workflow engine in the server: fault injection into every registered workflow, and the generic endpoints.
 
 use dujiang_access::Action;
-use dujiang_api::operation::{Operation, OperationSpec, OperationState, Params, Target, WorkflowInfo};
+use dujiang_api::operation::{
+    Operation, OperationSpec, OperationState, Params, Target, WorkflowInfo,
+};
 use dujiang_api::report::ReplicaState;
 use dujiang_api::unit::{LastFailover, UnitSpec};
 use dujiang_api::{Code, Epoch, HostId};
@@ -41,8 +43,13 @@ const DATABASE_WORKFLOWS: [&str; 15] = [
     "verify-backup",
 ];
 /// These need instances and gateways. `tests/e2e/runtime/delivery.py` runs them.
-const DELIVERY_WORKFLOWS: [&str; 5] =
-    ["pipeline-run", "rollout", "emergency-rollout", "rollback", "lift-hold"];
+const DELIVERY_WORKFLOWS: [&str; 5] = [
+    "pipeline-run",
+    "rollout",
+    "emergency-rollout",
+    "rollback",
+    "lift-hold",
+];
 /// These need a legacy system. The end-to-end suite `Waves` kills the control plane at each of their steps.
 const WAVE_WORKFLOWS: [&str; 2] = ["migrate-wave", "fall-back"];
 const UNIT_KEY: &str = "units/unit-1";
@@ -70,15 +77,20 @@ impl Case {
             "move" => (json!({"unit": UNIT, "to": "b"}), home),
             "failover" => {
                 fleet.alive.remove(&dc("a"));
-                fleet.until(&server, "electing", |unit| unit.status.epoch > Epoch(1)).await;
+                fleet
+                    .until(&server, "electing", |unit| unit.status.epoch > Epoch(1))
+                    .await;
                 (json!({}), (UNIT_KEY, "/status/phase"))
             }
             "force-promote" => {
                 fleet.alive = [dc("b")].into();
                 let is_stale = |name| {
-                    app.age_ms(app.observed().agents[&HostId::from(&dc(name))].at) > app.timing().fresh_ms
+                    app.age_ms(app.observed().agents[&HostId::from(&dc(name))].at)
+                        > app.timing().fresh_ms
                 };
-                fleet.until(&server, "unreachable", |_| is_stale("a") && is_stale("c")).await;
+                fleet
+                    .until(&server, "unreachable", |_| is_stale("a") && is_stale("c"))
+                    .await;
                 (json!({"unit": UNIT, "to": "b"}), home)
             }
             "suspend-sync" => {
@@ -87,27 +99,49 @@ impl Case {
             }
             "allow-failover" => {
                 let mut unit = app.require::<UnitSpec>(UNIT).await.unwrap();
-                unit.status.last_failover = Some(LastFailover { at: now, from: dc("c"), consecutive: 1 });
+                unit.status.last_failover = Some(LastFailover {
+                    at: now,
+                    from: dc("c"),
+                    consecutive: 1,
+                });
                 app.save(unit).await.unwrap();
                 (json!({"unit": UNIT}), (UNIT_KEY, "/status/last_failover"))
             }
-            "request-rebuild" => (json!({"unit": UNIT, "dc": "b"}), (UNIT_KEY, "/status/rebuild")),
+            "request-rebuild" => (
+                json!({"unit": UNIT, "dc": "b"}),
+                (UNIT_KEY, "/status/rebuild"),
+            ),
             "drain" => (json!({"dc": "a"}), ("datacenters/a", "/status/drained")),
             "undrain" => {
-                server.request(Method::POST, "/v1/operations").json(&drain_of("a")).send().await.unwrap();
+                server
+                    .request(Method::POST, "/v1/operations")
+                    .json(&drain_of("a"))
+                    .send()
+                    .await
+                    .unwrap();
                 (json!({"dc": "a"}), ("datacenters/a", "/status/drained"))
             }
             "cordon-host" => (json!({"host": "a"}), ("hosts/a", "/status/phase")),
             // A rolled back drain leaves its host cordoned.
             "drain-host" | "uncordon-host" => {
-                server.put("/v1/hosts/a2", &host("a", "127.0.11.2", false)).await;
+                server
+                    .put("/v1/hosts/a2", &host("a", "127.0.11.2", false))
+                    .await;
                 let cordon = json!({"type": "cordon-host", "params": {"host": "a2"}});
-                server.request(Method::POST, "/v1/operations").json(&cordon).send().await.unwrap();
+                server
+                    .request(Method::POST, "/v1/operations")
+                    .json(&cordon)
+                    .send()
+                    .await
+                    .unwrap();
                 (json!({"host": "a2"}), ("hosts/a2", "/status/phase"))
             }
             "delete" => {
                 server.put("/v1/datacenters/d", &data_center(14)).await;
-                (json!({"kind": "datacenters", "object": "d"}), ("datacenters/d", ""))
+                (
+                    json!({"kind": "datacenters", "object": "d"}),
+                    ("datacenters/d", ""),
+                )
             }
             "apply" => (
                 json!({"kind": "datacenters", "object": "d", "document": data_center(14)}),
@@ -115,10 +149,20 @@ impl Case {
             ),
             "undelete" => {
                 make_cloud(&server).await;
-                server.put("/v1/environments/emei-web-prod", &json!({"spec": {"zone": "internal"}})).await;
+                server
+                    .put(
+                        "/v1/environments/emei-web-prod",
+                        &json!({"spec": {"zone": "internal"}}),
+                    )
+                    .await;
                 let system = json!({"spec": {"address": "127.0.0.1", "health_port": 1}});
-                server.put("/v1/externalsystems/emei-web-prod-host", &system).await;
-                let mut environment = app.require::<EnvironmentSpec>("emei-web-prod").await.unwrap();
+                server
+                    .put("/v1/externalsystems/emei-web-prod-host", &system)
+                    .await;
+                let mut environment = app
+                    .require::<EnvironmentSpec>("emei-web-prod")
+                    .await
+                    .unwrap();
                 environment.metadata.deleted_at = Some(now);
                 app.save(environment).await.unwrap();
                 (
@@ -127,29 +171,58 @@ impl Case {
                 )
             }
             "change-user" => {
-                server.put("/v1/users/li", &json!({"roles": ["member"]})).await;
-                (json!({"user": "li", "change": {"to": "delete"}}), ("users/li", ""))
+                server
+                    .put("/v1/users/li", &json!({"roles": ["member"]}))
+                    .await;
+                (
+                    json!({"user": "li", "change": {"to": "delete"}}),
+                    ("users/li", ""),
+                )
             }
             "join" => {
                 let token = json!({"id": "t-1", "host": "a", "created_by": "li", "created_at": now, "expires_at": now,
                     "pending_approval": "op-1"});
-                app.commit(Txn::new().put("tokens/t-1", token.to_string())).await.unwrap();
-                (json!({"host": "a", "token": "t-1"}), ("tokens/t-1", "/pending_approval"))
+                app.commit(Txn::new().put("tokens/t-1", token.to_string()))
+                    .await
+                    .unwrap();
+                (
+                    json!({"host": "a", "token": "t-1"}),
+                    ("tokens/t-1", "/pending_approval"),
+                )
             }
             _ => panic!("add a test case for the workflow {kind}"),
         };
-        let spec: OperationSpec = serde_json::from_value(json!({"type": kind, "params": params})).unwrap();
-        let started = operations(&server).await.into_iter().find(|operation| operation.spec.kind == kind);
-        let operation = started.unwrap_or_else(|| dujiang_workflow::request("op-1", spec, "test", None, now));
-        let mut case =
-            Self { driver: ServerDriver::new(app, kind).unwrap().0, server, fleet, effect, before: None };
+        let spec: OperationSpec =
+            serde_json::from_value(json!({"type": kind, "params": params})).unwrap();
+        let started = operations(&server)
+            .await
+            .into_iter()
+            .find(|operation| operation.spec.kind == kind);
+        let operation =
+            started.unwrap_or_else(|| dujiang_workflow::request("op-1", spec, "test", None, now));
+        let mut case = Self {
+            driver: ServerDriver::new(app, kind).unwrap().0,
+            server,
+            fleet,
+            effect,
+            before: None,
+        };
         case.before = case.observe().await;
         (case, operation)
     }
 
     async fn observe(&self) -> Option<Value> {
-        let entry = self.server.app().store().get(self.effect.0).await.unwrap()?;
-        serde_json::from_slice::<Value>(&entry.value).unwrap().pointer(self.effect.1).cloned()
+        let entry = self
+            .server
+            .app()
+            .store()
+            .get(self.effect.0)
+            .await
+            .unwrap()?;
+        serde_json::from_slice::<Value>(&entry.value)
+            .unwrap()
+            .pointer(self.effect.1)
+            .cloned()
     }
 }
 
@@ -161,7 +234,11 @@ impl Driver for Case {
         self.driver.now()
     }
 
-    async fn run(&mut self, step: &Step<usize>, current: &mut Operation) -> Result<Progress, String> {
+    async fn run(
+        &mut self,
+        step: &Step<usize>,
+        current: &mut Operation,
+    ) -> Result<Progress, String> {
         self.fleet.tick(&self.server).await;
         let progress = self.driver.run(step, current).await?;
         // The unit controller completes a cutover step.
@@ -189,26 +266,54 @@ impl Driver for Case {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_step_survives_failure_and_repetition() {
     let server = TestServer::start().await;
-    let workflows: Vec<WorkflowInfo> = serde_json::from_value(server.get("/v1/workflows").await).unwrap();
+    let workflows: Vec<WorkflowInfo> =
+        serde_json::from_value(server.get("/v1/workflows").await).unwrap();
     assert!(
-        workflows.len() >= 12 && workflows.iter().all(|workflow| workflow.schema["properties"].is_object())
+        workflows.len() >= 12
+            && workflows
+                .iter()
+                .all(|workflow| workflow.schema["properties"].is_object())
     );
-    let excluded =
-        [&ENGINE_WORKFLOWS[..], &DATABASE_WORKFLOWS, &DELIVERY_WORKFLOWS, &WAVE_WORKFLOWS].concat();
-    for WorkflowInfo { kind, .. } in workflows.into_iter().filter(|it| !excluded.contains(&&*it.kind)) {
+    let excluded = [
+        &ENGINE_WORKFLOWS[..],
+        &DATABASE_WORKFLOWS,
+        &DELIVERY_WORKFLOWS,
+        &WAVE_WORKFLOWS,
+    ]
+    .concat();
+    for WorkflowInfo { kind, .. } in workflows
+        .into_iter()
+        .filter(|it| !excluded.contains(&&*it.kind))
+    {
         let (_, steps) = ServerDriver::new(server.app(), &kind).unwrap();
         let verify = async |case: Case, operation: Operation| {
             let succeeded = operation.status.state == OperationState::Succeeded;
-            assert_eq!(case.observe().await != case.before, succeeded, "{operation:?}");
+            assert_eq!(
+                case.observe().await != case.before,
+                succeeded,
+                "{operation:?}"
+            );
             let events = &operation.status.events;
-            assert!(events.windows(2).all(|pair| pair[0].name != pair[1].name), "{events:?}");
+            assert!(
+                events.windows(2).all(|pair| pair[0].name != pair[1].name),
+                "{events:?}"
+            );
         };
-        Box::pin(check_every_step(&steps, async || Case::new(&kind).await, verify)).await;
+        Box::pin(check_every_step(
+            &steps,
+            async || Case::new(&kind).await,
+            verify,
+        ))
+        .await;
     }
 }
 
 async fn transition(server: &TestServer, name: &str, verb: &str) -> reqwest::Response {
-    server.request(Method::POST, &format!("/v1/operations/{name}/{verb}")).send().await.unwrap()
+    server
+        .request(Method::POST, &format!("/v1/operations/{name}/{verb}"))
+        .send()
+        .await
+        .unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -217,9 +322,14 @@ async fn failover_preempts_irreversible_move() {
     let mut fleet = serving(&server).await;
     fleet.in_flight = 1;
     let name = request_move(&server, "b").await;
-    fleet.until(&server, "holding", |unit| unit.status.phase.holds()).await;
+    fleet
+        .until(&server, "holding", |unit| unit.status.phase.holds())
+        .await;
     for verb in ["pause", "cancel"] {
-        assert_eq!(problem(transition(&server, &name, verb).await).await.code, Code::Rejected);
+        assert_eq!(
+            problem(transition(&server, &name, verb).await).await.code,
+            Code::Rejected
+        );
     }
 
     // A drain times out before a lease expires, so only a crash of the primary can interrupt it.
@@ -227,18 +337,31 @@ async fn failover_preempts_irreversible_move() {
     for replica in report.units.values_mut() {
         replica.state = ReplicaState::Stopped { sealed: None };
     }
-    server.request(Method::POST, "/v1/agents/a/report").json(&report).send().await.unwrap();
+    server
+        .request(Method::POST, "/v1/agents/a/report")
+        .json(&report)
+        .send()
+        .await
+        .unwrap();
     fleet.alive.remove(&dc("a"));
-    fleet.until(&server, "failed over", |unit| unit.status.home != dc("a")).await;
+    fleet
+        .until(&server, "failed over", |unit| unit.status.home != dc("a"))
+        .await;
     let status = operation(&server, &name).await.status;
     assert_eq!((status.state, status.step), (OperationState::Failed, None));
-    assert!(status.events.last().unwrap().reason.contains("has stopped"), "{:?}", status.events);
+    assert!(
+        status.events.last().unwrap().reason.contains("has stopped"),
+        "{:?}",
+        status.events
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dry_run_changes_nothing() {
     let server = TestServer::with_platform().await;
-    let request = server.request(Method::POST, "/v1/operations?dry_run=true").json(&drain_of("a"));
+    let request = server
+        .request(Method::POST, "/v1/operations?dry_run=true")
+        .json(&drain_of("a"));
     assert_eq!(request.send().await.unwrap().status(), 201);
     assert!(operations(&server).await.is_empty());
     assert!(server.get("/v1/datacenters/a").await["status"]["drained"].is_null());
@@ -270,7 +393,12 @@ impl Workflow for Reserve {
         Ok(Admission::new("reserve a key"))
     }
 
-    async fn run(ctx: &mut Context, params: &Self, writes: bool, _: &mut Operation) -> ApiResult<Progress> {
+    async fn run(
+        ctx: &mut Context,
+        params: &Self,
+        writes: bool,
+        _: &mut Operation,
+    ) -> ApiResult<Progress> {
         if !writes {
             return Ok(Progress::Waiting);
         }
@@ -287,7 +415,13 @@ impl Workflow for Reserve {
 }
 
 async fn wait_for(server: &TestServer, path: &str, pointer: &str, expected: &str) {
-    server.wait_for(path, |value| value.pointer(pointer).is_some_and(|value| value == expected)).await;
+    server
+        .wait_for(path, |value| {
+            value
+                .pointer(pointer)
+                .is_some_and(|value| value == expected)
+        })
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -296,7 +430,9 @@ async fn custom_workflow_has_full_lifecycle() {
     server.extend = |extensions| extensions.workflows.register::<Reserve>();
     server.kill();
     server.restart().await;
-    let spec = OperationSpec::new(&Reserve { key: "reserved".to_owned() });
+    let spec = OperationSpec::new(&Reserve {
+        key: "reserved".to_owned(),
+    });
     let created: Operation = server
         .request(Method::POST, "/v1/operations")
         .json(&spec)
@@ -307,11 +443,25 @@ async fn custom_workflow_has_full_lifecycle() {
         .await
         .unwrap();
     let name = created.name();
-    wait_for(&server, &format!("/v1/operations/{name}"), "/status/step/name", "wait").await;
+    wait_for(
+        &server,
+        &format!("/v1/operations/{name}"),
+        "/status/step/name",
+        "wait",
+    )
+    .await;
     assert_eq!(transition(&server, name, "pause").await.status(), 200);
     server.kill();
     server.restart().await;
-    assert!(server.app().store().get("reserved").await.unwrap().is_some());
+    assert!(
+        server
+            .app()
+            .store()
+            .get("reserved")
+            .await
+            .unwrap()
+            .is_some()
+    );
     for verb in ["resume", "cancel"] {
         assert_eq!(transition(&server, name, verb).await.status(), 200);
     }

@@ -51,7 +51,10 @@ impl Context {
     }
 
     pub(super) fn is_clustered(&self, pool: &str) -> bool {
-        self.inventory.pools.get(pool).is_some_and(|pool| pool.status.clustered)
+        self.inventory
+            .pools
+            .get(pool)
+            .is_some_and(|pool| pool.status.clustered)
     }
 
     /// The member that holds an engine object.
@@ -59,12 +62,21 @@ impl Context {
         if self.is_clustered(pool) {
             return object["location"].as_str().map(str::to_owned);
         }
-        self.inventory.pools.get(pool)?.status.members.keys().next().cloned()
+        self.inventory
+            .pools
+            .get(pool)?
+            .status
+            .members
+            .keys()
+            .next()
+            .cloned()
     }
 
     /// Whether a deleted resource's retention period has ended.
     pub(super) fn is_expired(&self, metadata: &ObjectMeta) -> bool {
-        self.inventory.purge_at(metadata).is_some_and(|at| at <= Timestamp::now())
+        self.inventory
+            .purge_at(metadata)
+            .is_some_and(|at| at <= Timestamp::now())
     }
 
     /// Whether a resource must be removed now. One that was never created has nothing to retain.
@@ -101,7 +113,9 @@ impl Context {
 
     /// Removes a record that is unchanged since it was read.
     pub(super) async fn remove<K: Kind>(&self, object: &Object<K>) -> ApiResult<Outcome> {
-        let txn = Txn::new().check(object.key(), object.metadata.revision).delete(object.key());
+        let txn = Txn::new()
+            .check(object.key(), object.metadata.revision)
+            .delete(object.key());
         match self.app.commit(txn).await {
             Ok(_) => tracing::info!(kind = K::PLURAL, name = object.name(), "purged"),
             Err(error) if error.0.code == Code::RevisionConflict => return Ok(Outcome::Waiting),
@@ -129,18 +143,27 @@ impl Context {
                 format!("restorable until {at:.0}"),
                 Outcome::Settled,
             ),
-            (Ok(Progress::Ready(state)), None) => {
-                (state, ConditionStatus::True, "the engine matches the spec".to_owned(), Outcome::Settled)
-            }
+            (Ok(Progress::Ready(state)), None) => (
+                state,
+                ConditionStatus::True,
+                "the engine matches the spec".to_owned(),
+                Outcome::Settled,
+            ),
             (Ok(Progress::Waiting(state, reason)), _) => {
                 (state, ConditionStatus::False, reason, Outcome::Waiting)
             }
-            (Err(error @ Error::Unreachable(_)), _) => {
-                (ProvisionState::Unknown, ConditionStatus::Unknown, error.to_string(), Outcome::Failed)
-            }
-            (Err(error), _) => {
-                (ProvisionState::Failed, ConditionStatus::False, error.to_string(), Outcome::Failed)
-            }
+            (Err(error @ Error::Unreachable(_)), _) => (
+                ProvisionState::Unknown,
+                ConditionStatus::Unknown,
+                error.to_string(),
+                Outcome::Failed,
+            ),
+            (Err(error), _) => (
+                ProvisionState::Failed,
+                ConditionStatus::False,
+                error.to_string(),
+                Outcome::Failed,
+            ),
         };
         let change = |stored: &mut Object<K>| {
             let (status, now) = (&mut stored.status, Timestamp::now());
@@ -186,5 +209,8 @@ pub(super) fn require_new(status: &mut ProvisionStatus) -> incus::Result<()> {
 
 /// Parses a size that this controller wrote, such as `2GiB`.
 pub(super) fn size(value: &Value, unit: &str) -> u64 {
-    incus::text(value).trim_end_matches(unit).parse().unwrap_or_default()
+    incus::text(value)
+        .trim_end_matches(unit)
+        .parse()
+        .unwrap_or_default()
 }

@@ -21,12 +21,20 @@ const SHUTDOWN_TIMEOUT_S: u64 = 30;
 const PROCESSES_MAX: &str = "8192";
 
 /// The mount points of the attached volumes that exist on the machine's member, by volume.
-pub(super) fn mounts(inventory: &Inventory, machine: &Object<MachineSpec>) -> BTreeMap<String, String> {
+pub(super) fn mounts(
+    inventory: &Inventory,
+    machine: &Object<MachineSpec>,
+) -> BTreeMap<String, String> {
     let volumes = inventory.attached_volumes(machine.name());
-    let local =
-        volumes.filter(|it| it.status.provisioned.is_some() && it.status.member == machine.status.member);
+    let local = volumes
+        .filter(|it| it.status.provisioned.is_some() && it.status.member == machine.status.member);
     local
-        .filter_map(|volume| Some((volume.name().to_owned(), volume.spec.attachment.as_ref()?.path.clone())))
+        .filter_map(|volume| {
+            Some((
+                volume.name().to_owned(),
+                volume.spec.attachment.as_ref()?.path.clone(),
+            ))
+        })
         .collect()
 }
 
@@ -41,10 +49,16 @@ async fn converge(
     machine: &Object<MachineSpec>,
     status: &mut ProvisionStatus,
 ) -> incus::Result<Progress> {
-    let (incus, path) = (ctx.engine(&status.pool)?, format!("/instances/{}", machine.name()));
+    let (incus, path) = (
+        ctx.engine(&status.pool)?,
+        format!("/instances/{}", machine.name()),
+    );
     let found = find_owned(&incus, &path, &machine.metadata).await?;
     if ctx.is_purgeable(&machine.metadata, status) {
-        if found.as_ref().is_some_and(|instance| instance["status"] != "Stopped") {
+        if found
+            .as_ref()
+            .is_some_and(|instance| instance["status"] != "Stopped")
+        {
             set_state(&incus, &path, "stop", true).await?;
         }
         incus.delete(&path).await?;
@@ -57,25 +71,44 @@ async fn converge(
         .networks
         .get(&network_of(machine))
         .filter(|network| network.status.provisioned.is_some());
-    let waiting = |reason: &str| Ok(Progress::Waiting(ProvisionState::Pending, reason.to_owned()));
-    let Some(network) = network else { return waiting("waiting for its network") };
+    let waiting = |reason: &str| {
+        Ok(Progress::Waiting(
+            ProvisionState::Pending,
+            reason.to_owned(),
+        ))
+    };
+    let Some(network) = network else {
+        return waiting("waiting for its network");
+    };
     let (config, devices) = desired(ctx, &incus, machine, &bridge_name(&network.metadata));
     let mut instance = if let Some(instance) = found {
         instance
     } else {
         require_new(status)?;
-        let image = machine
-            .spec
-            .image
-            .as_ref()
-            .and_then(|name| ctx.inventory.images.get(name)?.status.pools.get(&status.pool));
+        let image = machine.spec.image.as_ref().and_then(|name| {
+            ctx.inventory
+                .images
+                .get(name)?
+                .status
+                .pools
+                .get(&status.pool)
+        });
         let Some(fingerprint) = image.or(status.imported_image.as_ref()).filter(|_| is_live) else {
             return waiting("waiting for its image; upload a disk with `dujiang machine import`");
         };
-        let member = status.member.as_deref().filter(|_| ctx.is_clustered(&status.pool));
+        let member = status
+            .member
+            .as_deref()
+            .filter(|_| ctx.is_clustered(&status.pool));
         let body = json!({"name": machine.name(), "type": machine.spec.kind, "profiles": [], "config": config, "devices": devices,
             "source": {"type": "image", "fingerprint": fingerprint}});
-        incus.run(Method::POST, &format!("/instances{}", target(member)), &body).await?;
+        incus
+            .run(
+                Method::POST,
+                &format!("/instances{}", target(member)),
+                &body,
+            )
+            .await?;
         incus.get(&path).await?
     };
     if status.provisioned.is_none() {
@@ -83,11 +116,17 @@ async fn converge(
     }
     // An instance of an offline member has this status. Whether it still runs is unknown.
     if instance["status"] == "Error" {
-        return Err(Error::Unreachable(format!("its host {} does not respond", instance["location"])));
+        return Err(Error::Unreachable(format!(
+            "its host {} does not respond",
+            instance["location"]
+        )));
     }
     observe(ctx, &instance, status);
-    let differs =
-        config.as_object().into_iter().flatten().any(|(key, value)| instance["config"][key] != *value);
+    let differs = config
+        .as_object()
+        .into_iter()
+        .flatten()
+        .any(|(key, value)| instance["config"][key] != *value);
     if is_live && (differs || instance["devices"] != devices) {
         for (key, value) in config.as_object().into_iter().flatten() {
             instance["config"][key] = value.clone();
@@ -98,12 +137,19 @@ async fn converge(
     }
     let should_run = is_live && machine.spec.power == Power::Running;
     if should_run != (instance["status"] == "Running") {
-        let member = status
-            .member
-            .as_ref()
-            .and_then(|member| ctx.inventory.pools.get(&status.pool)?.status.members.get(member));
+        let member = status.member.as_ref().and_then(|member| {
+            ctx.inventory
+                .pools
+                .get(&status.pool)?
+                .status
+                .members
+                .get(member)
+        });
         if should_run && member.is_some_and(|state| *state != MemberState::Online) {
-            return Ok(Progress::Waiting(ProvisionState::Stopped, "its host is drained".to_owned()));
+            return Ok(Progress::Waiting(
+                ProvisionState::Stopped,
+                "its host is drained".to_owned(),
+            ));
         }
         if should_run {
             set_state(&incus, &path, "start", false).await?;
@@ -116,14 +162,19 @@ async fn converge(
     match (should_run, instance["status"] == "Running") {
         (true, true) => Ok(Progress::Ready(ProvisionState::Running)),
         (false, false) => Ok(Progress::Ready(ProvisionState::Stopped)),
-        _ => Err(Error::failed(format!("the instance is {}; check its init program", instance["status"]))),
+        _ => Err(Error::failed(format!(
+            "the instance is {}; check its init program",
+            instance["status"]
+        ))),
     }
 }
 
 /// Records the member and what the instance is billed for.
 fn observe(ctx: &Context, instance: &Value, status: &mut ProvisionStatus) {
-    let mut provisioned =
-        Allocation { machines: 1, ..Allocation::storage(size(&instance["devices"]["root"]["size"], "GiB")) };
+    let mut provisioned = Allocation {
+        machines: 1,
+        ..Allocation::storage(size(&instance["devices"]["root"]["size"], "GiB"))
+    };
     if instance["status"] == "Running" {
         provisioned.cpu = size(&instance["config"]["limits.cpu"], "");
         provisioned.memory_mib = size(&instance["config"]["limits.memory"], "MiB");
@@ -132,13 +183,30 @@ fn observe(ctx: &Context, instance: &Value, status: &mut ProvisionStatus) {
 }
 
 /// The configuration keys that the platform owns, and all devices.
-fn desired(ctx: &Context, incus: &Incus, machine: &Object<MachineSpec>, bridge: &str) -> (Value, Value) {
-    let (MachineSpec { kind, ssh_keys, user_data, anti_affinity, .. }, size) =
-        (&machine.spec, machine.status.requested);
+fn desired(
+    ctx: &Context,
+    incus: &Incus,
+    machine: &Object<MachineSpec>,
+    bridge: &str,
+) -> (Value, Value) {
+    let (
+        MachineSpec {
+            kind,
+            ssh_keys,
+            user_data,
+            anti_affinity,
+            ..
+        },
+        size,
+    ) = (&machine.spec, machine.status.requested);
     let (pool, mounts) = (&incus.spec.storage_pool, mounts(&ctx.inventory, machine));
     // Evacuation would leave a local volume behind, or could break an anti-affinity group.
-    let is_pinned =
-        anti_affinity.is_some() || ctx.inventory.attached_volumes(machine.name()).next().is_some();
+    let is_pinned = anti_affinity.is_some()
+        || ctx
+            .inventory
+            .attached_volumes(machine.name())
+            .next()
+            .is_some();
     let mut config = json!({
         UID_KEY: machine.metadata.uid,
         "limits.cpu": size.cpu.to_string(),
@@ -146,16 +214,20 @@ fn desired(ctx: &Context, incus: &Incus, machine: &Object<MachineSpec>, bridge: 
         "cluster.evacuate": if is_pinned { "stop" } else { "migrate" },
     });
     if *kind == MachineType::Container {
-        (config["limits.processes"], config["security.idmap.isolated"]) =
-            (json!(PROCESSES_MAX), json!("true"));
+        (
+            config["limits.processes"],
+            config["security.idmap.isolated"],
+        ) = (json!(PROCESSES_MAX), json!("true"));
     }
     if !user_data.is_empty() {
         config["cloud-init.user-data"] = json!(user_data);
     }
     if !ssh_keys.is_empty() {
         // JSON is valid YAML, and needs no further quoting.
-        config["cloud-init.vendor-data"] =
-            json!(format!("#cloud-config\n{}\n", json!({"ssh_authorized_keys": ssh_keys})));
+        config["cloud-init.vendor-data"] = json!(format!(
+            "#cloud-config\n{}\n",
+            json!({"ssh_authorized_keys": ssh_keys})
+        ));
     }
     let mut devices = json!({
         "root": {"type": "disk", "path": "/", "pool": pool, "size": format!("{}GiB", size.storage_gib)},
@@ -170,7 +242,10 @@ fn desired(ctx: &Context, incus: &Incus, machine: &Object<MachineSpec>, bridge: 
 
 async fn set_state(incus: &Incus, path: &str, action: &str, force: bool) -> incus::Result<()> {
     let body = json!({"action": action, "force": force, "timeout": SHUTDOWN_TIMEOUT_S});
-    incus.run(Method::PUT, &format!("{path}/state"), &body).await.map(drop)
+    incus
+        .run(Method::PUT, &format!("{path}/state"), &body)
+        .await
+        .map(drop)
 }
 
 async fn delete_imported_image(incus: &Incus, status: &ProvisionStatus) -> incus::Result<()> {

@@ -13,8 +13,8 @@ use dujiang_api::{Kind, Object};
 use dujiang_apiserver::App;
 use dujiang_iaas::inventory::Table;
 use dujiang_iaas::kinds::{
-    EnvironmentSpec, ExternalSystemSpec, ImageSpec, MachineSpec, NetworkSpec, PoolSpec, ProjectSpec,
-    ProvisionStatus, SnapshotSpec, TenantSpec, VolumeSpec, is_ready, network_of,
+    EnvironmentSpec, ExternalSystemSpec, ImageSpec, MachineSpec, NetworkSpec, PoolSpec,
+    ProjectSpec, ProvisionStatus, SnapshotSpec, TenantSpec, VolumeSpec, is_ready, network_of,
 };
 use dujiang_iaas::{Inventory, flow};
 
@@ -30,11 +30,18 @@ pub(crate) type Key = (&'static str, String);
 pub(crate) fn objects(inventory: &Inventory) -> Vec<(Key, String, String)> {
     struct Objects<'a>(&'a Inventory, Vec<(Key, String, String)>);
     impl Objects<'_> {
-        fn add<K: Kind>(&mut self, table: &Table<K>, inputs: impl Fn(&Object<K>) -> (String, String)) {
+        fn add<K: Kind>(
+            &mut self,
+            table: &Table<K>,
+            inputs: impl Fn(&Object<K>) -> (String, String),
+        ) {
             for (name, object) in table {
                 let (metadata, (pool, inputs)) = (&object.metadata, inputs(object));
                 let deleted_at = metadata.deleted_at.or(self.0.deleted_at(metadata));
-                let inputs = format!("{} {} {deleted_at:?} {inputs}", metadata.uid, metadata.generation);
+                let inputs = format!(
+                    "{} {} {deleted_at:?} {inputs}",
+                    metadata.uid, metadata.generation
+                );
                 self.1.push(((K::PLURAL, name.clone()), pool, inputs));
             }
         }
@@ -49,27 +56,53 @@ pub(crate) fn objects(inventory: &Inventory) -> Vec<(Key, String, String)> {
     let used = |name: &str| (String::new(), format!("{:?}", inventory.used(name)));
     let mut all = Objects(inventory, Vec::new());
     all.add(&inventory.pools, |pool| {
-        (pool.name().to_owned(), format!("{:?}", inventory.allocated(pool.name())))
+        (
+            pool.name().to_owned(),
+            format!("{:?}", inventory.allocated(pool.name())),
+        )
     });
     all.add(&inventory.networks, |network| {
-        in_pool(&network.status, format!("{:?}", flow::acl(inventory, network)))
+        in_pool(
+            &network.status,
+            format!("{:?}", flow::acl(inventory, network)),
+        )
     });
     all.add(&inventory.machines, |machine| {
-        let network =
-            inventory.networks.get(&network_of(machine)).map(|network| network.status.provisioned.is_some());
+        let network = inventory
+            .networks
+            .get(&network_of(machine))
+            .map(|network| network.status.provisioned.is_some());
         let volumes = machine::mounts(inventory, machine);
-        in_pool(&machine.status, format!("{network:?} {volumes:?} {:?}", machine.status.imported_image))
+        in_pool(
+            &machine.status,
+            format!(
+                "{network:?} {volumes:?} {:?}",
+                machine.status.imported_image
+            ),
+        )
     });
     all.add(&inventory.volumes, |volume| {
-        let machine = volume.spec.machine().and_then(|name| inventory.machines.get(name));
-        in_pool(&volume.status, format!("{:?}", machine.map(|machine| machine.metadata.revision)))
+        let machine = volume
+            .spec
+            .machine()
+            .and_then(|name| inventory.machines.get(name));
+        in_pool(
+            &volume.status,
+            format!("{:?}", machine.map(|machine| machine.metadata.revision)),
+        )
     });
-    all.add(&inventory.snapshots, |snapshot| in_pool(&snapshot.status, String::new()));
+    all.add(&inventory.snapshots, |snapshot| {
+        in_pool(&snapshot.status, String::new())
+    });
     all.add(&inventory.images, |_| Default::default());
-    all.add(&inventory.external_systems, |_| (ExternalSystemSpec::PLURAL.to_owned(), String::new()));
+    all.add(&inventory.external_systems, |_| {
+        (ExternalSystemSpec::PLURAL.to_owned(), String::new())
+    });
     all.add(&inventory.tenants, |tenant| used(tenant.name()));
     all.add(&inventory.projects, |project| used(project.name()));
-    all.add(&inventory.environments, |environment| used(environment.name()));
+    all.add(&inventory.environments, |environment| {
+        used(environment.name())
+    });
     all.1
 }
 
@@ -100,7 +133,12 @@ pub(crate) async fn run(app: App, inventory: Arc<Inventory>, (plural, name): Key
         EnvironmentSpec, environments => scope::reconcile_environment;
     };
     result.unwrap_or_else(|error| {
-        tracing::warn!(kind = plural, name, error = error.0.detail, "reconciliation failed");
+        tracing::warn!(
+            kind = plural,
+            name,
+            error = error.0.detail,
+            "reconciliation failed"
+        );
         Outcome::Failed
     })
 }

@@ -24,7 +24,15 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The name of a network's bridge and ACL. It leaves space for a tunnel suffix within Linux's 15 characters.
 pub(super) fn bridge_name(network: &ObjectMeta) -> String {
-    "dj".chars().chain(network.uid.chars().filter(char::is_ascii_alphanumeric).take(11)).collect()
+    "dj".chars()
+        .chain(
+            network
+                .uid
+                .chars()
+                .filter(char::is_ascii_alphanumeric)
+                .take(11),
+        )
+        .collect()
 }
 
 pub(super) async fn reconcile(ctx: &Context, network: &Object<NetworkSpec>) -> ApiResult<Outcome> {
@@ -41,8 +49,10 @@ async fn converge(
     let (incus, name) = (ctx.engine(&status.pool)?, bridge_name(&network.metadata));
     let (path, acl_path) = (format!("/networks/{name}"), format!("/network-acls/{name}"));
     let is_removable = network.metadata.deleted_at.is_some() || ctx.is_expired(&network.metadata);
-    let mut machines =
-        within(&ctx.inventory.machines, tenancy::environment(network.name()).unwrap_or_default());
+    let mut machines = within(
+        &ctx.inventory.machines,
+        tenancy::environment(network.name()).unwrap_or_default(),
+    );
     if is_removable && !machines.any(|machine| network_of(machine) == network.name()) {
         incus.delete(&path).await?;
         incus.delete(&acl_path).await?;
@@ -51,7 +61,10 @@ async fn converge(
     let rules = flow::acl(&ctx.inventory, network);
     let mut acl = acl_body(&rules);
     match incus.find(&acl_path).await? {
-        Some(actual) if ["ingress", "egress"].iter().all(|list| actual[list] == acl[list]) => {}
+        Some(actual)
+            if ["ingress", "egress"]
+                .iter()
+                .all(|list| actual[list] == acl[list]) => {}
         Some(_) => drop(incus.run(Method::PUT, &acl_path, &acl).await?),
         None => {
             acl["name"] = json!(name);
@@ -61,41 +74,66 @@ async fn converge(
     let config = bridge_config(&incus, network)?;
     match incus.find(&path).await? {
         Some(actual) if actual["status"] == "Created" => {
-            if config.as_object().into_iter().flatten().any(|(key, value)| actual["config"][key] != *value) {
-                incus.run(Method::PATCH, &path, &json!({"config": config})).await?;
+            if config
+                .as_object()
+                .into_iter()
+                .flatten()
+                .any(|(key, value)| actual["config"][key] != *value)
+            {
+                incus
+                    .run(Method::PATCH, &path, &json!({"config": config}))
+                    .await?;
             }
         }
         // A creation that failed on one member cannot be resumed.
         Some(actual) if actual["status"] == "Errored" => {
             incus.delete(&path).await?;
-            return Ok(Progress::Waiting(ProvisionState::Pending, "creating the bridge again".to_owned()));
+            return Ok(Progress::Waiting(
+                ProvisionState::Pending,
+                "creating the bridge again".to_owned(),
+            ));
         }
         pending => {
             // A cluster needs the network defined on each member first.
             let defined = pending
                 .and_then(|mut pending| pending["locations"].take().as_array().cloned())
                 .unwrap_or_default();
-            let pool = ctx.inventory.pools.get(&status.pool).filter(|pool| pool.status.clustered);
-            for member in pool.iter().flat_map(|pool| pool.status.members.keys()).cloned().collect::<Vec<_>>()
+            let pool = ctx
+                .inventory
+                .pools
+                .get(&status.pool)
+                .filter(|pool| pool.status.clustered);
+            for member in pool
+                .iter()
+                .flat_map(|pool| pool.status.members.keys())
+                .cloned()
+                .collect::<Vec<_>>()
             {
                 if !defined.contains(&json!(member)) {
                     let path = format!("/networks{}", target(Some(&member)));
-                    incus.run(Method::POST, &path, &json!({"name": name, "type": "bridge"})).await?;
+                    incus
+                        .run(
+                            Method::POST,
+                            &path,
+                            &json!({"name": name, "type": "bridge"}),
+                        )
+                        .await?;
                 }
             }
-            let body =
-                json!({"name": name, "type": "bridge", "description": network.name(), "config": config});
+            let body = json!({"name": name, "type": "bridge", "description": network.name(), "config": config});
             incus.run(Method::POST, "/networks", &body).await?;
         }
     }
-    (status.provisioned, status.acl) =
-        (Some(Allocation::default()), rules.iter().map(ToString::to_string).collect());
+    (status.provisioned, status.acl) = (
+        Some(Allocation::default()),
+        rules.iter().map(ToString::to_string).collect(),
+    );
     Ok(Progress::Ready(ProvisionState::Available))
 }
 
 fn bridge_config(incus: &Incus, network: &Object<NetworkSpec>) -> incus::Result<Value> {
-    let subnet =
-        flow::address_of(&network.status).ok_or_else(|| Error::failed("the network has no subnet"))?;
+    let subnet = flow::address_of(&network.status)
+        .ok_or_else(|| Error::failed("the network has no subnet"))?;
     let mut config = json!({
         UID_KEY: network.metadata.uid,
         "ipv4.address": format!("{}/{}", flow::gateway(subnet), subnet.prefix_len()),
@@ -129,8 +167,10 @@ fn acl_body(rules: &BTreeSet<AclRule>) -> Value {
         })
     };
     // A subnet's gateway address is the host itself. Incus evaluates reject rules first, after allowing DHCP and DNS.
-    let subnets =
-        rules.iter().map(|rule| rule.destination).filter(|destination| destination.prefix_len() < 32);
+    let subnets = rules
+        .iter()
+        .map(|rule| rule.destination)
+        .filter(|destination| destination.prefix_len() < 32);
     let gateways: BTreeSet<_> = subnets.map(flow::gateway).collect();
     let reject = gateways.iter().map(
         |gateway| json!({"action": "reject", "state": "enabled", "destination": format!("{gateway}/32")}),
@@ -139,16 +179,37 @@ fn acl_body(rules: &BTreeSet<AclRule>) -> Value {
     json!({"config": {}, "ingress": allow(Direction::Ingress).collect::<Vec<_>>(), "egress": egress})
 }
 
-pub(super) async fn check_health(ctx: &Context, system: &Object<ExternalSystemSpec>) -> ApiResult<Outcome> {
-    let ExternalSystemSpec { address, health_port, .. } = system.spec;
-    let (ready, result) =
-        match tokio::time::timeout(HEALTH_TIMEOUT, TcpStream::connect((address, health_port))).await {
-            Ok(Ok(_)) => (ConditionStatus::True, "accepts connections".to_owned()),
-            Ok(Err(error)) => (ConditionStatus::False, error.to_string()),
-            Err(_) => (ConditionStatus::False, "the connection timed out".to_owned()),
-        };
+pub(super) async fn check_health(
+    ctx: &Context,
+    system: &Object<ExternalSystemSpec>,
+) -> ApiResult<Outcome> {
+    let ExternalSystemSpec {
+        address,
+        health_port,
+        ..
+    } = system.spec;
+    let (ready, result) = match tokio::time::timeout(
+        HEALTH_TIMEOUT,
+        TcpStream::connect((address, health_port)),
+    )
+    .await
+    {
+        Ok(Ok(_)) => (ConditionStatus::True, "accepts connections".to_owned()),
+        Ok(Err(error)) => (ConditionStatus::False, error.to_string()),
+        Err(_) => (
+            ConditionStatus::False,
+            "the connection timed out".to_owned(),
+        ),
+    };
     let reason = format!("{address}:{health_port}: {result}");
-    ctx.update(system, |stored| set_ready(&mut stored.status.conditions, ready, &reason, Timestamp::now()))
-        .await?;
+    ctx.update(system, |stored| {
+        set_ready(
+            &mut stored.status.conditions,
+            ready,
+            &reason,
+            Timestamp::now(),
+        )
+    })
+    .await?;
     Ok(Outcome::Settled)
 }

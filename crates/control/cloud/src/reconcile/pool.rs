@@ -19,7 +19,10 @@ pub(super) async fn reconcile(ctx: &Context, pool: &Object<PoolSpec>) -> ApiResu
         let status = &mut stored.status;
         let (ready, reason) = match &observed {
             Ok(observed) => {
-                *status = PoolStatus { conditions: status.conditions.clone(), ..observed.clone() };
+                *status = PoolStatus {
+                    conditions: status.conditions.clone(),
+                    ..observed.clone()
+                };
                 (ConditionStatus::True, "the engine is reachable".to_owned())
             }
             Err(error @ Error::Unreachable(_)) => (ConditionStatus::Unknown, error.to_string()),
@@ -29,19 +32,32 @@ pub(super) async fn reconcile(ctx: &Context, pool: &Object<PoolSpec>) -> ApiResu
         set_ready(&mut status.conditions, ready, reason, Timestamp::now());
     };
     ctx.update(pool, change).await?;
-    let is_steady =
-        observed.is_ok_and(|status| !status.members.values().any(|state| *state == MemberState::Draining));
-    Ok(if is_steady { Outcome::Settled } else { Outcome::Waiting })
+    let is_steady = observed.is_ok_and(|status| {
+        !status
+            .members
+            .values()
+            .any(|state| *state == MemberState::Draining)
+    });
+    Ok(if is_steady {
+        Outcome::Settled
+    } else {
+        Outcome::Waiting
+    })
 }
 
 async fn observe(incus: &Incus, spec: &PoolSpec) -> incus::Result<PoolStatus> {
     let server = incus.get("").await?;
     if server["auth"] != "trusted" {
         let remedy = "pipe `dujiang pool certificate` into `incus config trust add-certificate -`";
-        return Err(Error::failed(format!("Incus does not trust the platform; {remedy}")));
+        return Err(Error::failed(format!(
+            "Incus does not trust the platform; {remedy}"
+        )));
     }
     let storage = format!("/storage-pools/{}", spec.incus.storage_pool);
-    let (environment, driver) = (&server["environment"], incus.get(&storage).await?["driver"].take());
+    let (environment, driver) = (
+        &server["environment"],
+        incus.get(&storage).await?["driver"].take(),
+    );
     let mut status = PoolStatus {
         clustered: environment["server_clustered"] == true,
         virtual_machines: text(&environment["driver"]).contains("qemu"),
@@ -49,28 +65,53 @@ async fn observe(incus: &Incus, spec: &PoolSpec) -> incus::Result<PoolStatus> {
         ..PoolStatus::default()
     };
     if status.clustered {
-        for member in incus.get("/cluster/members?recursion=1").await?.as_array().into_iter().flatten() {
-            status
-                .members
-                .insert(text(&member["server_name"]).to_owned(), member_state(incus, member).await?);
+        for member in incus
+            .get("/cluster/members?recursion=1")
+            .await?
+            .as_array()
+            .into_iter()
+            .flatten()
+        {
+            status.members.insert(
+                text(&member["server_name"]).to_owned(),
+                member_state(incus, member).await?,
+            );
         }
     } else {
-        status.members.insert(text(&environment["server_name"]).to_owned(), MemberState::Online);
+        status.members.insert(
+            text(&environment["server_name"]).to_owned(),
+            MemberState::Online,
+        );
     }
-    let (mut total, number) = (Allocation::default(), |value: &Value| value.as_u64().unwrap_or_default());
-    for (name, _) in status.members.iter().filter(|(_, state)| **state == MemberState::Online) {
+    let (mut total, number) = (Allocation::default(), |value: &Value| {
+        value.as_u64().unwrap_or_default()
+    });
+    for (name, _) in status
+        .members
+        .iter()
+        .filter(|(_, state)| **state == MemberState::Online)
+    {
         let target = target(status.clustered.then_some(name.as_str()));
         let resources = incus.get(&format!("/resources{target}")).await?;
         total.cpu += number(&resources["cpu"]["total"]) * u64::from(spec.cpu_overcommit);
         total.memory_mib += number(&resources["memory"]["total"]) >> 20;
         if total.storage_gib == 0 || !REMOTE_DRIVERS.contains(&text(&driver)) {
-            total.storage_gib +=
-                number(&incus.get(&format!("{storage}/resources{target}")).await?["space"]["total"]) >> 30;
+            total.storage_gib += number(
+                &incus.get(&format!("{storage}/resources{target}")).await?["space"]["total"],
+            ) >> 30;
         }
     }
     let [cpu, memory_mib, storage_gib] = [total.cpu, total.memory_mib, total.storage_gib]
         .map(|amount| amount * u64::from(spec.share_percent) / 100);
-    Ok(PoolStatus { capacity: Allocation { cpu, memory_mib, storage_gib, ..total }, ..status })
+    Ok(PoolStatus {
+        capacity: Allocation {
+            cpu,
+            memory_mib,
+            storage_gib,
+            ..total
+        },
+        ..status
+    })
 }
 
 /// Incus marks a member as evacuated when the evacuation starts, and until it is restored.
@@ -94,14 +135,22 @@ async fn member_state(incus: &Incus, member: &Value) -> incus::Result<MemberStat
     })
 }
 
-pub(super) async fn reconcile_image(ctx: &Context, image: &Object<ImageSpec>) -> ApiResult<Outcome> {
+pub(super) async fn reconcile_image(
+    ctx: &Context,
+    image: &Object<ImageSpec>,
+) -> ApiResult<Outcome> {
     if image.metadata.deleted_at.is_none() {
         return Ok(Outcome::Settled);
     }
-    for (pool, fingerprint) in
-        image.status.pools.iter().filter(|(pool, _)| ctx.inventory.pools.contains_key(*pool))
+    for (pool, fingerprint) in image
+        .status
+        .pools
+        .iter()
+        .filter(|(pool, _)| ctx.inventory.pools.contains_key(*pool))
     {
-        ctx.engine(pool)?.delete(&format!("/images/{fingerprint}")).await?;
+        ctx.engine(pool)?
+            .delete(&format!("/images/{fingerprint}"))
+            .await?;
     }
     ctx.remove(image).await
 }

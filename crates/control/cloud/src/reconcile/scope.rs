@@ -14,7 +14,9 @@ where
     K: Kind<Status = ScopeStatus> + Clone + PartialEq,
 {
     let used = ctx.inventory.used(scope.name());
-    ctx.update(scope, |stored| stored.status.used = used).await.map(|()| Outcome::Settled)
+    ctx.update(scope, |stored| stored.status.used = used)
+        .await
+        .map(|()| Outcome::Settled)
 }
 
 pub(super) async fn reconcile_environment(
@@ -35,7 +37,10 @@ pub(super) async fn reconcile_environment(
     // The lock orders this after a creation that was admitted just before the environment expired.
     if ctx.inventory.contents(name).is_empty() {
         let _lock = ctx.app.write_lock.lock().await;
-        let stored = ctx.app.documents(Inventory::KINDS, Some(dujiang_api::tenancy::tenant(name))).await?;
+        let stored = ctx
+            .app
+            .documents(Inventory::KINDS, Some(dujiang_api::tenancy::tenant(name)))
+            .await?;
         if Inventory::of(&stored).contents(name).is_empty() {
             return ctx.remove(environment).await;
         }
@@ -44,10 +49,16 @@ pub(super) async fn reconcile_environment(
         return Ok(Outcome::Settled);
     }
     // The other kinds have engine objects, and their reconcilers remove them.
-    for rule in within(&ctx.inventory.flow_rules, name).cloned().collect::<Vec<_>>() {
+    for rule in within(&ctx.inventory.flow_rules, name)
+        .cloned()
+        .collect::<Vec<_>>()
+    {
         ctx.remove(&rule).await?;
     }
-    for system in within(&ctx.inventory.external_systems, name).cloned().collect::<Vec<_>>() {
+    for system in within(&ctx.inventory.external_systems, name)
+        .cloned()
+        .collect::<Vec<_>>()
+    {
         ctx.remove(&system).await?;
     }
     Ok(Outcome::Waiting)

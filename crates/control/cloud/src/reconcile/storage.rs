@@ -10,7 +10,10 @@ use serde_json::json;
 use super::context::{Context, Outcome, Progress, UID_KEY, find_owned, require_new};
 use crate::incus::{self, Incus, target, text};
 
-pub(super) async fn reconcile_volume(ctx: &Context, volume: &Object<VolumeSpec>) -> ApiResult<Outcome> {
+pub(super) async fn reconcile_volume(
+    ctx: &Context,
+    volume: &Object<VolumeSpec>,
+) -> ApiResult<Outcome> {
     let mut status = volume.status.clone();
     let result = converge_volume(ctx, volume, &mut status).await;
     ctx.record(volume, status, result).await
@@ -22,26 +25,40 @@ async fn converge_volume(
     status: &mut ProvisionStatus,
 ) -> incus::Result<Progress> {
     let incus = ctx.engine(&status.pool)?;
-    let (path, size) =
-        (format!("{}/{}", incus.volumes(), volume.name()), format!("{}GiB", volume.spec.size_gib));
+    let (path, size) = (
+        format!("{}/{}", incus.volumes(), volume.name()),
+        format!("{}GiB", volume.spec.size_gib),
+    );
     // Without `security.shifted`, a snapshot is unreadable in a container with another ID map.
     let config = json!({UID_KEY: volume.metadata.uid, "size": size, "security.shifted": "true"});
     // A move between members drops the volume's configuration, including its UID.
     if status.provisioned.is_some()
         && ctx.is_clustered(&status.pool)
-        && incus.find(&path).await?.is_some_and(|actual| actual["config"][UID_KEY].is_null())
+        && incus
+            .find(&path)
+            .await?
+            .is_some_and(|actual| actual["config"][UID_KEY].is_null())
     {
-        incus.run(Method::PATCH, &path, &json!({"config": config})).await?;
+        incus
+            .run(Method::PATCH, &path, &json!({"config": config}))
+            .await?;
     }
     let found = find_owned(&incus, &path, &volume.metadata).await?;
     let waiting = |state, reason: &str| Ok(Progress::Waiting(state, reason.to_owned()));
     if ctx.is_purgeable(&volume.metadata, status) {
-        if found.is_some_and(|actual| actual["used_by"].as_array().is_some_and(|users| !users.is_empty())) {
+        if found.is_some_and(|actual| {
+            actual["used_by"]
+                .as_array()
+                .is_some_and(|users| !users.is_empty())
+        }) {
             return waiting(ProvisionState::Deleted, "waiting until it is unmounted");
         }
         return incus.delete(&path).await.map(|()| Progress::Purged);
     }
-    let machine = volume.spec.machine().filter(|_| volume.metadata.deleted_at.is_none());
+    let machine = volume
+        .spec
+        .machine()
+        .filter(|_| volume.metadata.deleted_at.is_none());
     let machine = machine.and_then(|name| ctx.inventory.machines.get(name));
     let member = machine
         .and_then(|machine| machine.status.member.as_deref())
@@ -51,11 +68,19 @@ async fn converge_volume(
     } else {
         require_new(status)?;
         let body = json!({"name": volume.name(), "content_type": "filesystem", "config": config});
-        incus.run(Method::POST, &format!("{}{}", incus.volumes(), target(member)), &body).await?;
+        incus
+            .run(
+                Method::POST,
+                &format!("{}{}", incus.volumes(), target(member)),
+                &body,
+            )
+            .await?;
         incus.get(&path).await?
     };
     if actual["config"]["size"] != size {
-        incus.run(Method::PATCH, &path, &json!({"config": {"size": size}})).await?;
+        incus
+            .run(Method::PATCH, &path, &json!({"config": {"size": size}}))
+            .await?;
     }
     status.provisioned = Some(Allocation::storage(volume.spec.size_gib));
     let is_unused = actual["used_by"].as_array().is_none_or(Vec::is_empty);
@@ -67,23 +92,39 @@ async fn converge_volume(
             "migration": true,
             "source": {"location": location},
         });
-        incus.run(Method::POST, &format!("{path}{}", target(member)), &body).await?;
+        incus
+            .run(Method::POST, &format!("{path}{}", target(member)), &body)
+            .await?;
         return waiting(ProvisionState::Available, "moving to the machine's host");
     }
     // A volume in remote storage has no location, and is local to every member.
-    status.member =
-        ctx.location(&status.pool, &actual).filter(|name| !name.is_empty()).or(member.map(str::to_owned));
+    status.member = ctx
+        .location(&status.pool, &actual)
+        .filter(|name| !name.is_empty())
+        .or(member.map(str::to_owned));
     let users = actual["used_by"].as_array().into_iter().flatten();
-    let users = users.filter_map(|user| text(user).split('?').next()?.strip_prefix("/1.0/instances/"));
+    let users = users.filter_map(|user| {
+        text(user)
+            .split('?')
+            .next()?
+            .strip_prefix("/1.0/instances/")
+    });
     if users.eq(machine.map(|machine| machine.name())) {
         return Ok(Progress::Ready(ProvisionState::Available));
     }
-    waiting(ProvisionState::Available, "waiting for the machine's mounts to change")
+    waiting(
+        ProvisionState::Available,
+        "waiting for the machine's mounts to change",
+    )
 }
 
 /// The engine's path of a snapshot's machine or volume.
 pub(crate) fn source_path(incus: &Incus, snapshot: &SnapshotSpec) -> String {
-    let collection = if snapshot.machine.is_some() { "/instances".to_owned() } else { incus.volumes() };
+    let collection = if snapshot.machine.is_some() {
+        "/instances".to_owned()
+    } else {
+        incus.volumes()
+    };
     format!("{collection}/{}", snapshot.source().1)
 }
 
@@ -92,7 +133,10 @@ pub(crate) fn snapshot_name(snapshot: &Object<SnapshotSpec>) -> &str {
     &snapshot.metadata.uid
 }
 
-pub(super) async fn reconcile_snapshot(ctx: &Context, snapshot: &Object<SnapshotSpec>) -> ApiResult<Outcome> {
+pub(super) async fn reconcile_snapshot(
+    ctx: &Context,
+    snapshot: &Object<SnapshotSpec>,
+) -> ApiResult<Outcome> {
     let mut status = snapshot.status.clone();
     let result = converge_snapshot(ctx, snapshot, &mut status).await;
     ctx.record(snapshot, status, result).await
@@ -111,7 +155,9 @@ async fn converge_snapshot(
     }
     if incus.find(&path).await?.is_none() {
         require_new(status)?;
-        incus.run(Method::POST, &collection, &json!({"name": name})).await?;
+        incus
+            .run(Method::POST, &collection, &json!({"name": name}))
+            .await?;
     }
     status.provisioned = Some(status.requested);
     Ok(Progress::Ready(ProvisionState::Available))

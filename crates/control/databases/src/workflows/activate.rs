@@ -57,17 +57,33 @@ impl Workflow for ActivateWorkflow {
     // The first step commits together with its completion, so there is never anything to undo.
     const STEPS: &'static [Step<ActivateStep>] = &[
         Step::new(ActivateStep::Switch, "switch").timeout_s(60),
-        Step::new(ActivateStep::Promote, "promote").timeout_s(24 * 3600).point_of_no_return(),
+        Step::new(ActivateStep::Promote, "promote")
+            .timeout_s(24 * 3600)
+            .point_of_no_return(),
         Step::new(ActivateStep::Report, "report"),
     ];
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &ActivateCopy) -> ApiResult<Admission> {
-        let (app, ActivateCopy { database, copy, dc, as_of }) = (&ctx.app, params);
+        let (
+            app,
+            ActivateCopy {
+                database,
+                copy,
+                dc,
+                as_of,
+            },
+        ) = (&ctx.app, params);
         let unit = app.require::<UnitSpec>(database.as_str()).await?;
         preflight(app, &unit, params).await?;
-        let report = discard::report(app, &unit, (&unit.status.home, None), (dc, Some(copy)), *as_of);
+        let report = discard::report(
+            app,
+            &unit,
+            (&unit.status.home, None),
+            (dc, Some(copy)),
+            *as_of,
+        );
         let discarded = match timeout(ESTIMATE_TIMEOUT, report).await {
             Ok(Ok(report)) => format!("so far {report}"),
             Ok(Err(error)) => format!("they cannot be counted: {}", error.0.detail),
@@ -85,13 +101,19 @@ impl Workflow for ActivateWorkflow {
         step: ActivateStep,
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let unit = ctx.app.require::<UnitSpec>(params.database.as_str()).await?;
+        let unit = ctx
+            .app
+            .require::<UnitSpec>(params.database.as_str())
+            .await?;
         match step {
             ActivateStep::Switch => {
                 let copy = preflight(&ctx.app, &unit, params).await?;
                 switch(ctx, params, &copy, operation).await
             }
-            _ if unit.status.supersedes(stored::<ActivationResult>(operation)?.epoch) => {
+            _ if unit
+                .status
+                .supersedes(stored::<ActivationResult>(operation)?.epoch) =>
+            {
                 operation.status.fail(
                     "superseded",
                     "a later activation has replaced this one",
@@ -100,7 +122,9 @@ impl Workflow for ActivateWorkflow {
                 Ok(Progress::Waiting)
             }
             ActivateStep::Promote if unit.status.phase == Phase::Serving => {
-                operation.status.log("serving", unit.status.reason, Timestamp::now());
+                operation
+                    .status
+                    .log("serving", unit.status.reason, Timestamp::now());
                 Ok(Progress::Done)
             }
             ActivateStep::Promote => {
@@ -109,7 +133,9 @@ impl Workflow for ActivateWorkflow {
                     .and_then(|it| it.error.clone());
                 Ok(wait(
                     operation,
-                    error.unwrap_or_else(|| "the copy is promoted, and the standbys clone it".to_owned()),
+                    error.unwrap_or_else(|| {
+                        "the copy is promoted, and the standbys clone it".to_owned()
+                    }),
                 )
                 .await)
             }
@@ -122,7 +148,12 @@ impl Workflow for ActivateWorkflow {
 async fn preflight(
     app: &App,
     unit: &Unit,
-    ActivateCopy { database, copy, dc, as_of }: &ActivateCopy,
+    ActivateCopy {
+        database,
+        copy,
+        dc,
+        as_of,
+    }: &ActivateCopy,
 ) -> ApiResult<DatabaseCopy> {
     let conflicts: Vec<_> = EXCLUSIVE
         .iter()
@@ -132,17 +163,27 @@ async fn preflight(
         .collect();
     check_exclusive(app, database, &conflicts, None)?;
     check_unlinked(unit)?;
-    if let Some(at) = unit.status.ownership.as_ref().and_then(|it| it.changed_at).filter(|at| as_of < at) {
+    if let Some(at) = unit
+        .status
+        .ownership
+        .as_ref()
+        .and_then(|it| it.changed_at)
+        .filter(|at| as_of < at)
+    {
         return Err(rejected(format!(
             "the slots of {database} changed at {at}, so the copy holds other slots; restore a later time"
         )));
     }
     check_activation(&ObservedState::of(app, unit).view(unit, None), dc).map_err(rejected)?;
     let view = agents::view(app, unit).await?;
-    let found =
-        view.copies().find(|(at, it)| *at == dc && it.name == *copy && it.recovered_until == Some(*as_of));
-    let missing =
-        || rejected(format!("{database} has no copy {copy} as of {as_of} in {dc}; see `dujiang db copies`"));
+    let found = view
+        .copies()
+        .find(|(at, it)| *at == dc && it.name == *copy && it.recovered_until == Some(*as_of));
+    let missing = || {
+        rejected(format!(
+            "{database} has no copy {copy} as of {as_of} in {dc}; see `dujiang db copies`"
+        ))
+    };
     found.map(|(_, it)| it.clone()).ok_or_else(missing)
 }
 
@@ -156,36 +197,68 @@ async fn switch(
     if let Some(id) = &unit.status.operation
         && let Some(mut cutover) = ctx.app.resources.get::<OperationSpec>(id.as_str()).await?
     {
-        cutover.status.fail("failed", format!("superseded by {}", operation.name()), now);
+        cutover
+            .status
+            .fail("failed", format!("superseded by {}", operation.name()), now);
         ctx.txn.save(&cutover)?;
     }
     let replaced_in = unit.status.home.clone();
     unit.status = activate(&unit, &copy.name, &params.dc, copy.timeline, now);
     ctx.txn.save(&unit)?;
     let epoch = unit.status.epoch;
-    operation.status.log("switched", format!("{} is the home under epoch {epoch}", params.dc), now);
-    operation.status.result = Some(json!(ActivationResult { epoch, replaced_in, discarded: None }));
+    operation.status.log(
+        "switched",
+        format!("{} is the home under epoch {epoch}", params.dc),
+        now,
+    );
+    operation.status.result = Some(json!(ActivationResult {
+        epoch,
+        replaced_in,
+        discarded: None
+    }));
     Ok(Progress::Done)
 }
 
 /// Compares the new database with the replaced one, which has stopped changing.
-async fn report(app: &App, unit: &Unit, as_of: Timestamp, operation: &mut Operation) -> ApiResult<Progress> {
+async fn report(
+    app: &App,
+    unit: &Unit,
+    as_of: Timestamp,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
     let mut result: ActivationResult = stored(operation)?;
-    let (name, now) = (format!("{REPLACED_COPY_PREFIX}{}", result.epoch), Timestamp::now());
-    let (replaced, kept) = ((&result.replaced_in, Some(name.as_str())), (&unit.status.home, None));
+    let (name, now) = (
+        format!("{REPLACED_COPY_PREFIX}{}", result.epoch),
+        Timestamp::now(),
+    );
+    let (replaced, kept) = (
+        (&result.replaced_in, Some(name.as_str())),
+        (&unit.status.home, None),
+    );
     match discard::report(app, unit, replaced, kept, as_of).await {
         Ok(report) => {
-            let reason = format!("{report}; the replaced data is the copy {name} in {}", result.replaced_in);
+            let reason = format!(
+                "{report}; the replaced data is the copy {name} in {}",
+                result.replaced_in
+            );
             operation.status.log("discarded", reason, now);
             result.discarded = Some(report);
             operation.status.result = Some(json!(result));
         }
         Err(error)
-            if operation.status.step.as_ref().is_some_and(|step| now < step.since + REPORT_TIMEOUT) =>
+            if operation
+                .status
+                .step
+                .as_ref()
+                .is_some_and(|step| now < step.since + REPORT_TIMEOUT) =>
         {
             return Ok(wait(operation, error.0.detail).await);
         }
-        Err(error) => operation.status.log("discarded", format!("unknown: {}", error.0.detail), now),
+        Err(error) => {
+            operation
+                .status
+                .log("discarded", format!("unknown: {}", error.0.detail), now)
+        }
     }
     Ok(Progress::Done)
 }

@@ -25,10 +25,20 @@ impl Workflow for CancelSessionWorkflow {
     const EVIDENCE: bool = false;
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &CancelSession) -> ApiResult<Admission> {
-        let CancelSession { database, pid, terminate } = params;
+        let CancelSession {
+            database,
+            pid,
+            terminate,
+        } = params;
         ctx.app.require::<UnitSpec>(database.as_str()).await?;
-        let action = if *terminate { "terminate" } else { "cancel the statement of" };
-        Ok(Admission::new(format!("{action} session {pid} of {database}")))
+        let action = if *terminate {
+            "terminate"
+        } else {
+            "cancel the statement of"
+        };
+        Ok(Admission::new(format!(
+            "{action} session {pid} of {database}"
+        )))
     }
 
     async fn run(
@@ -37,8 +47,16 @@ impl Workflow for CancelSessionWorkflow {
         (): (),
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let (unit, pid) = (ctx.app.require::<UnitSpec>(params.database.as_str()).await?, params.pid);
-        let command = Command::CancelSession { pid, terminate: params.terminate };
+        let (unit, pid) = (
+            ctx.app
+                .require::<UnitSpec>(params.database.as_str())
+                .await?,
+            params.pid,
+        );
+        let command = Command::CancelSession {
+            pid,
+            terminate: params.terminate,
+        };
         agents::call::<()>(&ctx.app, &unit, &unit.status.home, command).await?;
         operation.status.log(
             "signalled",

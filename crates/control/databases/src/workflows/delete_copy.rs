@@ -39,7 +39,9 @@ impl Workflow for DeleteCopyWorkflow {
             .ok_or_else(|| ApiError::not_found("Copy", copy))?;
         check_exclusive(&ctx.app, database, &[ActivateCopy::TYPE], None)?;
         // Replaced data may hold the only record of the commits that an activation discarded.
-        let approval = copy.starts_with(REPLACED_COPY_PREFIX).then_some(APPROVAL_TTL);
+        let approval = copy
+            .starts_with(REPLACED_COPY_PREFIX)
+            .then_some(APPROVAL_TTL);
         Ok(Admission::new(format!("delete the copy {copy} of {database}")).approval(approval))
     }
 
@@ -56,7 +58,11 @@ impl Workflow for DeleteCopyWorkflow {
                 join(unreachable)
             )));
         }
-        operation.status.log("deleted", format!("{database} has no copy {copy} any more"), Timestamp::now());
+        operation.status.log(
+            "deleted",
+            format!("{database} has no copy {copy} any more"),
+            Timestamp::now(),
+        );
         Ok(Progress::Done)
     }
 }

@@ -38,7 +38,11 @@ impl Workflow for FinalizeWorkflow {
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
 
-    async fn admit(ctx: &mut Context, _: &Caller, params: &FinalizeUpgrade) -> ApiResult<Admission> {
+    async fn admit(
+        ctx: &mut Context,
+        _: &Caller,
+        params: &FinalizeUpgrade,
+    ) -> ApiResult<Admission> {
         let (owner, retired) = units(&ctx.app, params, None).await?;
         let summary = format!(
             "keep {}, and delete {}, which ends the possibility to switch",
@@ -61,10 +65,15 @@ impl Workflow for FinalizeWorkflow {
         let (mut owner, retired) = units(&ctx.app, params, Some(operation)).await?;
         handover::unlink(&mut owner.status);
         ctx.txn.save(&owner)?;
-        ctx.txn.checks.push(Check { key: retired.key(), revision: retired.metadata.revision });
+        ctx.txn.checks.push(Check {
+            key: retired.key(),
+            revision: retired.metadata.revision,
+        });
         ctx.txn = std::mem::take(&mut ctx.txn).delete(retired.key());
-        let reason =
-            format!("{} is deleted; its hosts keep its files, and its backups remain", retired.name());
+        let reason = format!(
+            "{} is deleted; its hosts keep its files, and its backups remain",
+            retired.name()
+        );
         operation.status.log("finalized", reason, Timestamp::now());
         operation.status.result = Some(json!(owner.name()));
         Ok(Progress::Done)
@@ -72,11 +81,20 @@ impl Workflow for FinalizeWorkflow {
 }
 
 /// The unit with the slots, and the other one.
-async fn units(app: &App, params: &FinalizeUpgrade, own: Option<&Operation>) -> ApiResult<(Unit, Unit)> {
+async fn units(
+    app: &App,
+    params: &FinalizeUpgrade,
+    own: Option<&Operation>,
+) -> ApiResult<(Unit, Unit)> {
     let owner = slot_owner(app, &params.database).await?;
     let retired = upgrade_peer(app, &owner).await?;
     for unit in [&owner, &retired] {
-        check_exclusive(app, &UnitId::new(unit.name()).map_err(ApiError::internal)?, EXCLUSIVE, own)?;
+        check_exclusive(
+            app,
+            &UnitId::new(unit.name()).map_err(ApiError::internal)?,
+            EXCLUSIVE,
+            own,
+        )?;
     }
     Ok((owner, retired))
 }

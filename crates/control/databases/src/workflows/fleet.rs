@@ -51,7 +51,11 @@ impl Workflow for FleetWorkflow {
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
 
-    async fn admit(ctx: &mut Context, caller: &Caller, params: &FleetOperation) -> ApiResult<Admission> {
+    async fn admit(
+        ctx: &mut Context,
+        caller: &Caller,
+        params: &FleetOperation,
+    ) -> ApiResult<Admission> {
         if !(1..=WAVE_SIZE_MAX).contains(&params.wave_size) {
             return Err(ApiError::invalid(format!(
                 "params.wave_size: must be between 1 and {WAVE_SIZE_MAX}"
@@ -60,15 +64,23 @@ impl Workflow for FleetWorkflow {
         let count = select(&ctx.app, params)?.len();
         let summary = match &params.job {
             FleetJob::Backup | FleetJob::FullBackup | FleetJob::Verify | FleetJob::Rotate => {
-                return Ok(Admission::new(format!("{count} units: {}", params.job.name())));
+                return Ok(Admission::new(format!(
+                    "{count} units: {}",
+                    params.job.name()
+                )));
             }
             FleetJob::Update(change) => update::validate(change).map(|()| change.to_string())?,
             FleetJob::Upgrade(version) => format!("upgrade to PostgreSQL {version}"),
             FleetJob::RollBack => "roll back the upgrade".to_owned(),
             FleetJob::Finalize => "finalize the upgrade".to_owned(),
             FleetJob::Migrate(plan) => {
-                let summary = format!("{count} units: {}", migrate::describe(&ctx.app, plan).await?);
-                return Ok(Admission::new(summary).approval(migrate::approval(&ctx.app, caller).await?));
+                let summary = format!(
+                    "{count} units: {}",
+                    migrate::describe(&ctx.app, plan).await?
+                );
+                return Ok(
+                    Admission::new(summary).approval(migrate::approval(&ctx.app, caller).await?)
+                );
             }
         };
         Ok(Admission::new(format!("{count} units: {summary}")).approval(change_approval(&ctx.app)))
@@ -81,7 +93,9 @@ impl Workflow for FleetWorkflow {
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
         let mut progress = match step {
-            FleetStep::Plan => FleetProgress::new(select(&ctx.app, params)?, params.wave_size.into()),
+            FleetStep::Plan => {
+                FleetProgress::new(select(&ctx.app, params)?, params.wave_size.into())
+            }
             _ => stored(operation)?,
         };
         let outcome = match step {
@@ -95,17 +109,23 @@ impl Workflow for FleetWorkflow {
 }
 
 fn select(app: &App, params: &FleetOperation) -> ApiResult<Vec<UnitId>> {
-    let selector: Selector =
-        params.selector.parse().map_err(|error| ApiError::invalid(format!("params.selector: {error}")))?;
+    let selector: Selector = params
+        .selector
+        .parse()
+        .map_err(|error| ApiError::invalid(format!("params.selector: {error}")))?;
     let cache = app.cache();
     let applies_to = |unit: &Unit| match &params.job {
         _ if unit.spec.slots.is_empty() => false,
-        FleetJob::RollBack | FleetJob::Finalize => unit.status.link().is_some_and(|link| link.is_upgrade),
+        FleetJob::RollBack | FleetJob::Finalize => {
+            unit.status.link().is_some_and(|link| link.is_upgrade)
+        }
         FleetJob::Migrate(plan) => unit.spec.application == plan.application,
         _ => true,
     };
-    let units =
-        cache.units.iter().filter(|(_, unit)| selector.matches(&unit.metadata.labels) && applies_to(unit));
+    let units = cache
+        .units
+        .iter()
+        .filter(|(_, unit)| selector.matches(&unit.metadata.labels) && applies_to(unit));
     let units: Vec<UnitId> = units.map(|(id, _)| id.clone()).collect();
     if units.is_empty() || units.len() > UNITS_MAX {
         return Err(rejected(format!(
@@ -116,8 +136,13 @@ fn select(app: &App, params: &FleetOperation) -> ApiResult<Vec<UnitId>> {
     Ok(units)
 }
 
-async fn check_next(app: &App, job: &FleetJob, progress: &mut FleetProgress) -> ApiResult<Progress> {
-    let Some(WaveMember { unit, .. }) = progress.waves.iter().flatten().nth(progress.checked) else {
+async fn check_next(
+    app: &App,
+    job: &FleetJob,
+    progress: &mut FleetProgress,
+) -> ApiResult<Progress> {
+    let Some(WaveMember { unit, .. }) = progress.waves.iter().flatten().nth(progress.checked)
+    else {
         return Ok(Progress::Done);
     };
     let (database, record) = (unit.clone(), app.require::<UnitSpec>(unit.as_str()).await?);
@@ -127,7 +152,17 @@ async fn check_next(app: &App, job: &FleetJob, progress: &mut FleetProgress) -> 
         }
         FleetJob::Update(change) => update::preflight(app, &record, &change).await?,
         FleetJob::Upgrade(version) => {
-            drop(preflight(app, &UpgradeDatabase { database, version, into: None }).await?);
+            drop(
+                preflight(
+                    app,
+                    &UpgradeDatabase {
+                        database,
+                        version,
+                        into: None,
+                    },
+                )
+                .await?,
+            );
         }
         FleetJob::RollBack => drop(preflight(app, &RollBackUpgrade { database }).await?),
         FleetJob::Migrate(plan) => drop(migrate::pending(app, &record, &plan).await?),
@@ -139,8 +174,11 @@ async fn check_next(app: &App, job: &FleetJob, progress: &mut FleetProgress) -> 
 
 /// The job for one unit: an upgrade within its major version is an update.
 async fn resolve(app: &App, job: &FleetJob, id: &UnitId) -> ApiResult<FleetJob> {
-    let FleetJob::Upgrade(version) = job else { return Ok(job.clone()) };
-    let running = agents::running_version(app, &app.require::<UnitSpec>(id.as_str()).await?).await?;
+    let FleetJob::Upgrade(version) = job else {
+        return Ok(job.clone());
+    };
+    let running =
+        agents::running_version(app, &app.require::<UnitSpec>(id.as_str()).await?).await?;
     Ok(FleetJob::upgrade(&running, version))
 }
 
@@ -156,11 +194,16 @@ async fn advance(
         wave.iter().any(|it| it.state != OperationState::Succeeded)
     };
     let Some((number, wave)) = (1..).zip(&mut progress.waves).find(is_open) else {
-        operation.status.log("completed", format!("all {total} waves succeeded"), now);
+        operation
+            .status
+            .log("completed", format!("all {total} waves succeeded"), now);
         return Ok(Progress::Done);
     };
     if wave.iter().all(|member| member.state.is_finished()) {
-        let failed = wave.iter().filter(|it| it.state == OperationState::Failed).map(|it| &it.unit);
+        let failed = wave
+            .iter()
+            .filter(|it| it.state == OperationState::Failed)
+            .map(|it| &it.unit);
         return Err(rejected(format!(
             "wave {number} of {total} failed for {}; no later wave was started",
             join(failed)
@@ -169,7 +212,10 @@ async fn advance(
     if wave.iter().all(|member| member.operation.is_none()) {
         operation.status.log(
             "wave",
-            format!("wave {number} of {total}: {}", join(wave.iter().map(|it| &it.unit))),
+            format!(
+                "wave {number} of {total}: {}",
+                join(wave.iter().map(|it| &it.unit))
+            ),
             now,
         );
     }
@@ -177,22 +223,41 @@ async fn advance(
         let Some(name) = &member.operation else {
             let child = child_operation(
                 operation,
-                resolve(&ctx.app, job, &member.unit).await?.for_unit(&member.unit),
+                resolve(&ctx.app, job, &member.unit)
+                    .await?
+                    .for_unit(&member.unit),
                 &format!("{} {}", job.name(), member.unit),
             );
             ctx.txn.save(&child)?;
-            (member.operation, member.state) = (Some(child.name().to_owned()), OperationState::Running);
+            (member.operation, member.state) =
+                (Some(child.name().to_owned()), OperationState::Running);
             continue;
         };
-        if ctx.app.cache().operations.keys().any(|id| id.as_str() == name) {
+        if ctx
+            .app
+            .cache()
+            .operations
+            .keys()
+            .any(|id| id.as_str() == name)
+        {
             continue;
         }
         let child = ctx.app.require::<OperationSpec>(name).await?.status;
         if child.state.is_finished() {
             member.state = child.state;
-            let (event, last) =
-                (if child.state == OperationState::Failed { "error" } else { "done" }, child.events.last());
-            operation.status.log(event, format!("{}: {}", member.unit, join(last.map(|it| &it.reason))), now);
+            let (event, last) = (
+                if child.state == OperationState::Failed {
+                    "error"
+                } else {
+                    "done"
+                },
+                child.events.last(),
+            );
+            operation.status.log(
+                event,
+                format!("{}: {}", member.unit, join(last.map(|it| &it.reason))),
+                now,
+            );
         }
     }
     Ok(Progress::Waiting)

@@ -20,7 +20,8 @@ use jiff::Timestamp;
 use serde_json::json;
 
 use super::steps::{
-    APPROVAL_TTL, COPY_TIMEOUT_S, EXCLUSIVE, change_approval, check_exclusive, check_unlinked, stored, wait,
+    APPROVAL_TTL, COPY_TIMEOUT_S, EXCLUSIVE, change_approval, check_exclusive, check_unlinked,
+    stored, wait,
 };
 use crate::agents::{self, Poll, rejected};
 
@@ -66,16 +67,24 @@ impl Workflow for MigrateWorkflow {
         step: MigrateStep,
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let (app, unit) = (&ctx.app, ctx.app.require::<UnitSpec>(database.as_str()).await?);
+        let (app, unit) = (
+            &ctx.app,
+            ctx.app.require::<UnitSpec>(database.as_str()).await?,
+        );
         if let MigrateStep::Preflight = step {
             check_exclusive(app, database, EXCLUSIVE, Some(operation))?;
             operation.status.result = Some(json!(pending(app, &unit, plan).await?));
             return Ok(Progress::Done);
         }
         let mut remaining: Vec<i32> = stored(operation)?;
-        let next = migrations(app, plan).await?.into_iter().find(|it| remaining.contains(&it.version));
+        let next = migrations(app, plan)
+            .await?
+            .into_iter()
+            .find(|it| remaining.contains(&it.version));
         let Some(migration) = next else {
-            operation.status.log("migrated", "no migration is pending", Timestamp::now());
+            operation
+                .status
+                .log("migrated", "no migration is pending", Timestamp::now());
             return Ok(Progress::Done);
         };
         if unit.status.phase != Phase::Serving {
@@ -88,8 +97,14 @@ impl Workflow for MigrateWorkflow {
             .flat_map(|word| word.chars().chain([' ']))
             .take(EXCERPT_CHARS)
             .collect();
-        let command = Command::Migrate { migration, lock_timeout_ms: plan.lock_timeout_ms };
-        let request = JobRequest { id: format!("{}/{version}", operation.name()), command };
+        let command = Command::Migrate {
+            migration,
+            lock_timeout_ms: plan.lock_timeout_ms,
+        };
+        let request = JobRequest {
+            id: format!("{}/{version}", operation.name()),
+            command,
+        };
         match agents::poll::<()>(app, &unit, &unit.status.home, &request).await? {
             Poll::Done(()) => {
                 remaining.retain(|it| *it != version);
@@ -109,12 +124,16 @@ impl Workflow for MigrateWorkflow {
 
 /// A migration can change any data, so it needs approval as soon as there is an approver.
 pub(super) async fn approval(app: &App, caller: &Caller) -> ApiResult<Option<Duration>> {
-    Ok(change_approval(app).or(approval_required(app, &caller.name).await?.then_some(APPROVAL_TTL)))
+    Ok(change_approval(app).or(approval_required(app, &caller.name)
+        .await?
+        .then_some(APPROVAL_TTL)))
 }
 
 /// The migrations to which the plan refers.
 async fn migrations(app: &App, plan: &MigrationPlan) -> ApiResult<Vec<Migration>> {
-    let set = app.require::<MigrationSetSpec>(plan.application.as_str()).await?;
+    let set = app
+        .require::<MigrationSetSpec>(plan.application.as_str())
+        .await?;
     if set.metadata.revision != plan.revision {
         return Err(rejected(format!(
             "the migrations of {} have changed since the request; start again",
@@ -131,8 +150,16 @@ pub(super) async fn describe(app: &App, plan: &MigrationPlan) -> ApiResult<Strin
             "lock_timeout_ms: must be between 1 and {LOCK_TIMEOUT_MS_MAX}"
         )));
     }
-    let (last, name) = (migrations(app, plan).await?.last().map_or(0, |it| it.version), &plan.application);
-    Ok(format!("migrate to version {last}; `dujiang get migrationset {name} -o yaml` shows the SQL"))
+    let (last, name) = (
+        migrations(app, plan)
+            .await?
+            .last()
+            .map_or(0, |it| it.version),
+        &plan.application,
+    );
+    Ok(format!(
+        "migrate to version {last}; `dujiang get migrationset {name} -o yaml` shows the SQL"
+    ))
 }
 
 /// The versions that a unit has yet to apply. Fails if an applied one was edited.
@@ -140,10 +167,18 @@ pub(super) async fn pending(app: &App, unit: &Unit, plan: &MigrationPlan) -> Api
     let name = unit.name();
     check_unlinked(unit)?;
     if unit.spec.application != plan.application {
-        return Err(rejected(format!("{name} belongs to {}", unit.spec.application)));
+        return Err(rejected(format!(
+            "{name} belongs to {}",
+            unit.spec.application
+        )));
     }
     let state = agents::call(app, unit, &unit.status.home, Command::InspectSchema).await?;
-    let SchemaDrift { version, pending, edited, .. } = SchemaDrift::of(&state, &migrations(app, plan).await?);
+    let SchemaDrift {
+        version,
+        pending,
+        edited,
+        ..
+    } = SchemaDrift::of(&state, &migrations(app, plan).await?);
     if !edited.is_empty() {
         let edited = join(edited);
         return Err(rejected(format!(

@@ -16,8 +16,8 @@ use jiff::Timestamp;
 use serde_json::json;
 
 use super::steps::{
-    COPY_TIMEOUT_S, RestorePlan, check_exclusive, delete_everywhere, plan_restore, require_repository,
-    run_job, stored,
+    COPY_TIMEOUT_S, RestorePlan, check_exclusive, delete_everywhere, plan_restore,
+    require_repository, run_job, stored,
 };
 use crate::agents::{self, rejected};
 
@@ -40,26 +40,49 @@ impl Workflow for RestoreWorkflow {
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
 
-    async fn admit(ctx: &mut Context, _: &Caller, params: &RestoreDatabase) -> ApiResult<Admission> {
-        let RestoreDatabase { database, copy, to, dc, .. } = params;
+    async fn admit(
+        ctx: &mut Context,
+        _: &Caller,
+        params: &RestoreDatabase,
+    ) -> ApiResult<Admission> {
+        let RestoreDatabase {
+            database,
+            copy,
+            to,
+            dc,
+            ..
+        } = params;
         check_name(copy).map_err(|error| ApiError::invalid(format!("params.copy: {error}")))?;
         if copy == VERIFICATION_COPY || copy.starts_with(REPLACED_COPY_PREFIX) {
-            return Err(ApiError::invalid(format!("params.copy: the name {copy} is reserved")));
+            return Err(ApiError::invalid(format!(
+                "params.copy: the name {copy} is reserved"
+            )));
         }
         let unit = require_repository(&ctx.app, database).await?;
         check_exclusive(&ctx.app, database, &[RestoreDatabase::TYPE], None)?;
         let view = agents::view(&ctx.app, &unit).await?;
         if let Some((dc, _)) = view.find_copy(copy) {
-            return Err(rejected(format!("{database} already has a copy {copy} in {dc}")));
+            return Err(rejected(format!(
+                "{database} already has a copy {copy} in {dc}"
+            )));
         }
         if let Some(dc) = dc.as_ref().filter(|dc| !view.replicas.contains_key(dc)) {
-            return Err(rejected(format!("{database} has no reachable replica in {dc}")));
+            return Err(rejected(format!(
+                "{database} has no reachable replica in {dc}"
+            )));
         }
         if matches!(to, RecoveryTarget::Time(time) if *time > Timestamp::now()) {
-            let windows = view.backups().map(|it| format!("; {}", describe_windows(&it.windows)));
-            return Err(rejected(format!("{to} is in the future{}", windows.unwrap_or_default())));
+            let windows = view
+                .backups()
+                .map(|it| format!("; {}", describe_windows(&it.windows)));
+            return Err(rejected(format!(
+                "{to} is in the future{}",
+                windows.unwrap_or_default()
+            )));
         }
-        Ok(Admission::new(format!("restore {database} to {to}, into the copy {copy}")))
+        Ok(Admission::new(format!(
+            "restore {database} to {to}, into the copy {copy}"
+        )))
     }
 
     async fn run(
@@ -68,11 +91,29 @@ impl Workflow for RestoreWorkflow {
         step: RestoreStep,
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let RestoreDatabase { database, copy, to, series, dc } = params;
+        let RestoreDatabase {
+            database,
+            copy,
+            to,
+            series,
+            dc,
+        } = params;
         let unit = require_repository(&ctx.app, database).await?;
         if step == RestoreStep::Preflight {
-            check_exclusive(&ctx.app, database, &[RestoreDatabase::TYPE], Some(operation))?;
-            return plan_restore(&ctx.app, operation, &unit, to, (series.as_deref(), dc.as_ref())).await;
+            check_exclusive(
+                &ctx.app,
+                database,
+                &[RestoreDatabase::TYPE],
+                Some(operation),
+            )?;
+            return plan_restore(
+                &ctx.app,
+                operation,
+                &unit,
+                to,
+                (series.as_deref(), dc.as_ref()),
+            )
+            .await;
         }
         let RestorePlan { dc, series } = stored(operation)?;
         let command = Command::Restore {
@@ -81,7 +122,8 @@ impl Workflow for RestoreWorkflow {
             target: to.clone(),
             operation: operation.name().to_owned(),
         };
-        let Some(restored) = run_job::<DatabaseCopy>(&ctx.app, operation, (&unit, &dc), command).await?
+        let Some(restored) =
+            run_job::<DatabaseCopy>(&ctx.app, operation, (&unit, &dc), command).await?
         else {
             return Ok(Progress::Waiting);
         };

@@ -27,7 +27,9 @@ impl Workflow for RotateWorkflow {
 
     const STEPS: &'static [Step<RotateStep>] = &[
         Step::new(RotateStep::Rotate, "rotate").timeout_s(60),
-        Step::new(RotateStep::Confirm, "confirm").timeout_s(3600).point_of_no_return(),
+        Step::new(RotateStep::Confirm, "confirm")
+            .timeout_s(3600)
+            .point_of_no_return(),
     ];
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
@@ -38,7 +40,9 @@ impl Workflow for RotateWorkflow {
         RotateCredentials { database }: &RotateCredentials,
     ) -> ApiResult<Admission> {
         ctx.app.require::<UnitSpec>(database.as_str()).await?;
-        Ok(Admission::new(format!("rotate the passwords of {database}")))
+        Ok(Admission::new(format!(
+            "rotate the passwords of {database}"
+        )))
     }
 
     async fn run(
@@ -53,9 +57,14 @@ impl Workflow for RotateWorkflow {
             ctx.txn.save(&unit)?;
             return Ok(Progress::Done);
         }
-        let progress = retry_on_primary(&ctx.app, operation, database, TransferCommand::Confirm).await?;
+        let progress =
+            retry_on_primary(&ctx.app, operation, database, TransferCommand::Confirm).await?;
         if progress == Progress::Done {
-            operation.status.log("rotated", "the database rejects the earlier passwords", Timestamp::now());
+            operation.status.log(
+                "rotated",
+                "the database rejects the earlier passwords",
+                Timestamp::now(),
+            );
         }
         Ok(progress)
     }

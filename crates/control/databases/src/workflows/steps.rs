@@ -51,18 +51,27 @@ pub(super) fn change_approval(app: &App) -> Option<Duration> {
 
 /// Fails if the unit replicates with another.
 pub(super) fn check_unlinked(unit: &Unit) -> ApiResult<()> {
-    let (name, Some(link)) = (unit.name(), unit.status.link()) else { return Ok(()) };
+    let (name, Some(link)) = (unit.name(), unit.status.link()) else {
+        return Ok(());
+    };
     let remedy = if link.is_upgrade {
         format!("run `dujiang db upgrade finalize {name}`")
     } else {
         "wait for the operation".to_owned()
     };
-    Err(rejected(format!("{name} replicates with {}; {remedy} first", link.peer)))
+    Err(rejected(format!(
+        "{name} replicates with {}; {remedy} first",
+        link.peer
+    )))
 }
 
 /// The command that runs a step on the unit's current primary, under its current record.
 pub(super) fn on_primary(unit: &Unit, step: TransferCommand) -> Command {
-    Command::Transfer { revision: unit.metadata.revision, epoch: unit.status.epoch, step }
+    Command::Transfer {
+        revision: unit.metadata.revision,
+        epoch: unit.status.epoch,
+        step,
+    }
 }
 
 /// Runs a step that must eventually succeed, on whichever replica is the primary. Failures are recorded and retried.
@@ -73,7 +82,14 @@ pub(super) async fn retry_on_primary(
     step: TransferCommand,
 ) -> ApiResult<Progress> {
     let unit = app.require::<UnitSpec>(id.as_str()).await?;
-    match run_job::<()>(app, operation, (&unit, &unit.status.home), on_primary(&unit, step)).await {
+    match run_job::<()>(
+        app,
+        operation,
+        (&unit, &unit.status.home),
+        on_primary(&unit, step),
+    )
+    .await
+    {
         Ok(done) => Ok(done.map_or(Progress::Waiting, |()| Progress::Done)),
         Err(error) => Ok(wait(operation, error.0.detail).await),
     }
@@ -97,7 +113,10 @@ pub(super) async fn run_job<T: DeserializeOwned>(
     command: Command,
 ) -> ApiResult<Option<T>> {
     let step = operation.status.step.as_ref().map_or("", |step| &step.name);
-    let request = JobRequest { id: format!("{}/{step}", operation.name()), command };
+    let request = JobRequest {
+        id: format!("{}/{step}", operation.name()),
+        command,
+    };
     match agents::poll(app, unit, dc, &request).await? {
         Poll::Done(result) => return Ok(Some(result)),
         Poll::Running => {}
@@ -116,8 +135,15 @@ pub(super) fn stored<T: DeserializeOwned>(operation: &Operation) -> ApiResult<T>
 pub(super) async fn require_repository(app: &App, id: &UnitId) -> ApiResult<Unit> {
     let unit = app.require::<UnitSpec>(id.as_str()).await?;
     let name = unit.spec.repository();
-    if app.resources.get::<BackupRepositorySpec>(name).await?.is_none() {
-        return Err(rejected(format!("{id} has no backups: create the BackupRepository {name}")));
+    if app
+        .resources
+        .get::<BackupRepositorySpec>(name)
+        .await?
+        .is_none()
+    {
+        return Err(rejected(format!(
+            "{id} has no backups: create the BackupRepository {name}"
+        )));
     }
     Ok(unit)
 }
@@ -148,13 +174,28 @@ pub(super) async fn delete_everywhere(
     copy: &str,
     only_incomplete: bool,
 ) -> ApiResult<Vec<DcId>> {
-    let Some(unit) = app.resources.get::<UnitSpec>(id.as_str()).await? else { return Ok(Vec::new()) };
+    let Some(unit) = app.resources.get::<UnitSpec>(id.as_str()).await? else {
+        return Ok(Vec::new());
+    };
     let view = agents::view(app, &unit).await?;
     for dc in view.replicas.keys() {
-        agents::call::<()>(app, &unit, dc, Command::DeleteCopy { copy: copy.to_owned(), only_incomplete })
-            .await?;
+        agents::call::<()>(
+            app,
+            &unit,
+            dc,
+            Command::DeleteCopy {
+                copy: copy.to_owned(),
+                only_incomplete,
+            },
+        )
+        .await?;
     }
-    Ok(unit.spec.replicas.into_iter().filter(|dc| !view.replicas.contains_key(dc)).collect())
+    Ok(unit
+        .spec
+        .replicas
+        .into_iter()
+        .filter(|dc| !view.replicas.contains_key(dc))
+        .collect())
 }
 
 /// The source and destination of a restore.
@@ -174,25 +215,46 @@ pub(super) async fn plan_restore(
     (series, dc): (Option<&str>, Option<&DcId>),
 ) -> ApiResult<Progress> {
     let view = agents::view(app, unit).await?;
-    let dc = dc.cloned().map_or_else(|| agents::worker(unit, &view), Ok)?;
+    let dc = dc
+        .cloned()
+        .map_or_else(|| agents::worker(unit, &view), Ok)?;
     let (status, error): (Option<BackupStatus>, Option<String>) = match unit.status.phase {
         Phase::Initializing | Phase::Electing => (None, None),
-        Phase::Serving => match run_job(app, operation, (unit, &view.home), Command::Archive).await? {
-            Some(outcome) => outcome,
-            None => return Ok(Progress::Waiting),
-        },
+        Phase::Serving => {
+            match run_job(app, operation, (unit, &view.home), Command::Archive).await? {
+                Some(outcome) => outcome,
+                None => return Ok(Progress::Waiting),
+            }
+        }
         ref phase => return Ok(wait(operation, format!("{} is {phase}", unit.name())).await),
     };
-    let written = status.as_ref().and_then(|status| Some(status.series.as_ref()?.name.as_str()));
+    let written = status
+        .as_ref()
+        .and_then(|status| Some(status.series.as_ref()?.name.as_str()));
     let all: Vec<Series> = agents::call(app, unit, &dc, Command::ListSeries).await?;
     // A series name ends with the time of the activation that began it.
-    let suffix = format!("-{}", unit.status.activation.as_ref().map_or(0, |it| it.at.as_second()));
-    let is_selected =
-        |it: &&Series| series.or(written).map_or(it.name.ends_with(&suffix), |name| it.name == name);
-    let selected =
-        all.iter().filter(is_selected).max_by_key(|it| it.backups.last().map(|backup| backup.finished_at));
-    let selected = selected
-        .ok_or_else(|| rejected(format!("no such series; see `dujiang db backups {}`", unit.name())))?;
+    let suffix = format!(
+        "-{}",
+        unit.status
+            .activation
+            .as_ref()
+            .map_or(0, |it| it.at.as_second())
+    );
+    let is_selected = |it: &&Series| {
+        series
+            .or(written)
+            .map_or(it.name.ends_with(&suffix), |name| it.name == name)
+    };
+    let selected = all
+        .iter()
+        .filter(is_selected)
+        .max_by_key(|it| it.backups.last().map(|backup| backup.finished_at));
+    let selected = selected.ok_or_else(|| {
+        rejected(format!(
+            "no such series; see `dujiang db backups {}`",
+            unit.name()
+        ))
+    })?;
     match &status {
         None => {
             operation.status.log(
@@ -202,12 +264,22 @@ pub(super) async fn plan_restore(
             );
         }
         Some(status) if series.is_none() || series == written => {
-            let cause = error.as_ref().map(|error| format!("; WAL cannot be archived: {error}"));
-            let windows = format!("{}{}", describe_windows(&status.windows), cause.unwrap_or_default());
+            let cause = error
+                .as_ref()
+                .map(|error| format!("; WAL cannot be archived: {error}"));
+            let windows = format!(
+                "{}{}",
+                describe_windows(&status.windows),
+                cause.unwrap_or_default()
+            );
             let is_reachable = match target {
                 RecoveryTarget::Latest => error.is_none(),
                 RecoveryTarget::Time(time) => {
-                    written.is_none() || status.windows.iter().any(|it| (it.from..=it.until).contains(time))
+                    written.is_none()
+                        || status
+                            .windows
+                            .iter()
+                            .any(|it| (it.from..=it.until).contains(time))
                 }
                 RecoveryTarget::Backup(_) => true,
             };
@@ -218,7 +290,14 @@ pub(super) async fn plan_restore(
         Some(_) => {}
     }
     let backup = selected.base_backup(target).map_err(rejected)?;
-    operation.status.log("restoring", format!("restoring backup {} in {dc}", backup.label), Timestamp::now());
-    operation.status.result = Some(json!(RestorePlan { dc, series: selected.name.clone() }));
+    operation.status.log(
+        "restoring",
+        format!("restoring backup {} in {dc}", backup.label),
+        Timestamp::now(),
+    );
+    operation.status.result = Some(json!(RestorePlan {
+        dc,
+        series: selected.name.clone()
+    }));
     Ok(Progress::Done)
 }

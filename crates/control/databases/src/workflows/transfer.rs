@@ -34,8 +34,8 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::steps::{
-    COPY_TIMEOUT_S, EXCLUSIVE, change_approval, check_exclusive, on_primary, retry_on_primary, run_job,
-    stored, wait,
+    COPY_TIMEOUT_S, EXCLUSIVE, change_approval, check_exclusive, on_primary, retry_on_primary,
+    run_job, stored, wait,
 };
 use super::transfer_plan::{Transfer, TransferRequest, USED_NAMES, preflight, slot_owner};
 use crate::agents::{self, rejected};
@@ -97,7 +97,9 @@ impl<R: TransferRequest> Workflow for TransferWorkflow<R> {
     const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &R) -> ApiResult<Admission> {
-        let transfer = params.plan(&ctx.app, &slot_owner(&ctx.app, params.unit()).await?).await?;
+        let transfer = params
+            .plan(&ctx.app, &slot_owner(&ctx.app, params.unit()).await?)
+            .await?;
         check_idle(&ctx.app, &transfer, None)?;
         Ok(Admission::new(transfer.summary()).approval(change_approval(&ctx.app)))
     }
@@ -121,10 +123,25 @@ impl<R: TransferRequest> Workflow for TransferWorkflow<R> {
                 finish(&ctx.app, step, &transfer, operation).await?
             }
             _ => {
-                let source = ctx.app.require::<UnitSpec>(transfer.source.as_str()).await?;
-                let target = ctx.app.require::<UnitSpec>(transfer.target.as_str()).await?;
-                Box::pin(Attempt { ctx, operation, transfer: &mut transfer, source, target }.run(step))
-                    .await?
+                let source = ctx
+                    .app
+                    .require::<UnitSpec>(transfer.source.as_str())
+                    .await?;
+                let target = ctx
+                    .app
+                    .require::<UnitSpec>(transfer.target.as_str())
+                    .await?;
+                Box::pin(
+                    Attempt {
+                        ctx,
+                        operation,
+                        transfer: &mut transfer,
+                        source,
+                        target,
+                    }
+                    .run(step),
+                )
+                .await?
             }
         };
         operation.status.result = Some(json!(transfer));
@@ -137,7 +154,9 @@ impl<R: TransferRequest> Workflow for TransferWorkflow<R> {
         }
         // The first undo reopens the source, and leaves nothing for the others.
         let mut source = slot_owner(&ctx.app, params.unit()).await?;
-        let Some(link) = source.status.link().cloned() else { return Ok(()) };
+        let Some(link) = source.status.link().cloned() else {
+            return Ok(());
+        };
         if link.is_upgrade {
             handover::cancel(&mut source.status);
         } else {
@@ -166,18 +185,30 @@ async fn create_target(
     if ctx.app.resources.get::<UnitSpec>(name).await?.is_some() {
         return Ok(Progress::Done);
     }
-    let source = ctx.app.require::<UnitSpec>(transfer.source.as_str()).await?;
+    let source = ctx
+        .app
+        .require::<UnitSpec>(transfer.source.as_str())
+        .await?;
     let (home, version) = (transfer.home.clone(), transfer.version.clone());
-    let spec = UnitSpec { slots: Vec::new(), port: None, home, version, ..source.spec };
+    let spec = UnitSpec {
+        slots: Vec::new(),
+        port: None,
+        home,
+        version,
+        ..source.spec
+    };
     let mut target = Unit::new(name, spec.clone(), spec.initial_status(now));
     target.status.ownership = Some(Ownership::default());
-    (target.metadata.uid, target.metadata.created_at) = (uuid::Uuid::new_v4().to_string(), Some(now));
+    (target.metadata.uid, target.metadata.created_at) =
+        (uuid::Uuid::new_v4().to_string(), Some(now));
     target.metadata.labels = source.metadata.labels;
     ctx.txn.save(&target)?;
     for name in [&transfer.source, &transfer.target] {
         ctx.txn = std::mem::take(&mut ctx.txn).put(format!("{USED_NAMES}{name}"), "{}");
     }
-    operation.status.log("created", format!("{name} starts without slots"), now);
+    operation
+        .status
+        .log("created", format!("{name} starts without slots"), now);
     Ok(Progress::Done)
 }
 
@@ -212,9 +243,15 @@ async fn finish(
     let progress = retry_on_primary(app, operation, unit, command).await?;
     if progress == Progress::Done && step == TransferStep::FinishTarget {
         let reason = if transfer.is_split() {
-            format!("{source} has slots {}, and {target} has {}", join(&transfer.kept), join(&transfer.slots))
+            format!(
+                "{source} has slots {}, and {target} has {}",
+                join(&transfer.kept),
+                join(&transfer.slots)
+            )
         } else {
-            format!("{target} serves; {source} is kept until `dujiang db upgrade finalize {target}`")
+            format!(
+                "{target} serves; {source} is kept until `dujiang db upgrade finalize {target}`"
+            )
         };
         operation.status.log("completed", reason, Timestamp::now());
     }
@@ -242,42 +279,66 @@ impl Attempt<'_> {
             return self.link().await;
         }
         let retry = |reason| {
-            rejected(format!("{reason}; {} keeps its slots, so run the operation again", self.source.name()))
+            rejected(format!(
+                "{reason}; {} keeps its slots, so run the operation again",
+                self.source.name()
+            ))
         };
         handover::check_link(&self.source, &self.target).map_err(retry)?;
         let (side, command) = match step {
             TransferStep::Publish | TransferStep::Subscribe if !self.transfer.needs_copy => {
                 return Ok(Progress::Done);
             }
-            TransferStep::PublishReverse | TransferStep::SubscribeReverse if self.transfer.is_split() => {
+            TransferStep::PublishReverse | TransferStep::SubscribeReverse
+                if self.transfer.is_split() =>
+            {
                 return Ok(Progress::Done);
             }
             TransferStep::Publish => (Side::Source, TransferCommand::Publish),
-            TransferStep::Subscribe => {
-                (Side::Target, TransferCommand::Copy(self.publisher(Side::Source).await?))
-            }
+            TransferStep::Subscribe => (
+                Side::Target,
+                TransferCommand::Copy(self.publisher(Side::Source).await?),
+            ),
             TransferStep::Copy => return self.wait_for_copy().await,
             TransferStep::Compare => return self.compare().await,
             TransferStep::BackUp => return self.back_up().await,
             TransferStep::PublishReverse => (Side::Target, TransferCommand::Publish),
-            TransferStep::SubscribeReverse => {
-                (Side::Source, TransferCommand::PrepareReverse(self.publisher(Side::Target).await?))
-            }
-            TransferStep::CatchUp => {
-                (Side::Target, TransferCommand::CatchUp(self.publisher(Side::Source).await?))
-            }
+            TransferStep::SubscribeReverse => (
+                Side::Source,
+                TransferCommand::PrepareReverse(self.publisher(Side::Target).await?),
+            ),
+            TransferStep::CatchUp => (
+                Side::Target,
+                TransferCommand::CatchUp(self.publisher(Side::Source).await?),
+            ),
             TransferStep::Hold => return self.hold(),
             TransferStep::Drain => return self.drain().await,
             TransferStep::Seal => (Side::Source, TransferCommand::Seal),
             TransferStep::TakeOver => {
                 let Transfer { slots, kept, .. } = &*self.transfer;
-                let split = self.transfer.is_split().then(|| [slots.clone(), kept.clone()]);
-                let (source, token) = (self.publisher(Side::Source).await?, self.operation.name().to_owned());
-                (Side::Target, TransferCommand::TakeOver { source, token, split })
+                let split = self
+                    .transfer
+                    .is_split()
+                    .then(|| [slots.clone(), kept.clone()]);
+                let (source, token) = (
+                    self.publisher(Side::Source).await?,
+                    self.operation.name().to_owned(),
+                );
+                (
+                    Side::Target,
+                    TransferCommand::TakeOver {
+                        source,
+                        token,
+                        split,
+                    },
+                )
             }
             _ => return self.switch(),
         };
-        Ok(self.job::<()>(side, command).await?.map_or(Progress::Waiting, |()| Progress::Done))
+        Ok(self
+            .job::<()>(side, command)
+            .await?
+            .map_or(Progress::Waiting, |()| Progress::Done))
     }
 
     fn log(&mut self, name: &str, reason: String) -> Progress {
@@ -285,12 +346,22 @@ impl Attempt<'_> {
         Progress::Done
     }
 
-    async fn job<T: DeserializeOwned>(&mut self, side: Side, step: TransferCommand) -> ApiResult<Option<T>> {
+    async fn job<T: DeserializeOwned>(
+        &mut self,
+        side: Side,
+        step: TransferCommand,
+    ) -> ApiResult<Option<T>> {
         let unit = match side {
             Side::Source => &self.source,
             Side::Target => &self.target,
         };
-        run_job(&self.ctx.app, self.operation, (unit, &unit.status.home), on_primary(unit, step)).await
+        run_job(
+            &self.ctx.app,
+            self.operation,
+            (unit, &unit.status.home),
+            on_primary(unit, step),
+        )
+        .await
     }
 
     async fn publisher(&self, side: Side) -> ApiResult<Publisher> {
@@ -316,7 +387,8 @@ impl Attempt<'_> {
     fn unready_target(&self) -> Option<String> {
         let (name, Unit { spec, status, .. }) = (self.target.name(), &self.target);
         let (replication, reason) = durability(spec, status);
-        let is_source_safe = durability(&self.source.spec, &self.source.status).0 == ConditionStatus::True;
+        let is_source_safe =
+            durability(&self.source.spec, &self.source.status).0 == ConditionStatus::True;
         if status.phase == Phase::Serving {
             let is_weaker = spec.durability == Durability::Synchronous
                 && is_source_safe
@@ -324,7 +396,9 @@ impl Attempt<'_> {
             is_weaker.then(|| format!("{name}: {reason}"))
         } else {
             let state = ObservedState::of(&self.ctx.app, &self.target);
-            let error = state.fresh_report(&status.home).and_then(|report| report.error.as_ref());
+            let error = state
+                .fresh_report(&status.home)
+                .and_then(|report| report.error.as_ref());
             Some(format!(
                 "{name} is {}{}",
                 status.phase,
@@ -335,7 +409,10 @@ impl Attempt<'_> {
 
     async fn link(&mut self) -> ApiResult<Progress> {
         let (app, name) = (&self.ctx.app, &self.transfer.target);
-        let version = match (self.unready_target(), agents::running_version(app, &self.target).await) {
+        let version = match (
+            self.unready_target(),
+            agents::running_version(app, &self.target).await,
+        ) {
             (None, Ok(version)) if self.source.status.phase == Phase::Serving => version,
             (reason, _) => {
                 return Ok(wait(
@@ -354,54 +431,90 @@ impl Attempt<'_> {
                 )));
             }
         }
-        if self.target.status.link().is_some_and(|link| link.peer != self.transfer.source) {
+        if self
+            .target
+            .status
+            .link()
+            .is_some_and(|link| link.peer != self.transfer.source)
+        {
             return Err(rejected(format!("another operation has taken {name}")));
         }
         self.transfer.needs_copy = handover::check_link(&self.source, &self.target).is_err();
         handover::link(&mut self.source.status, &self.transfer.target);
         handover::link(&mut self.target.status, &self.transfer.source);
         self.save_both()?;
-        let action = if self.transfer.needs_copy { "copies the data of" } else { "has followed" };
+        let action = if self.transfer.needs_copy {
+            "copies the data of"
+        } else {
+            "has followed"
+        };
         Ok(self.log(
             "linked",
-            format!("{} runs PostgreSQL {version}, and {action} {}", self.target.name(), self.source.name()),
+            format!(
+                "{} runs PostgreSQL {version}, and {action} {}",
+                self.target.name(),
+                self.source.name()
+            ),
         ))
     }
 
     async fn wait_for_copy(&mut self) -> ApiResult<Progress> {
-        Ok(match self.job(Side::Target, TransferCommand::Progress).await? {
-            Some(CopyProgress { ready, tables }) if ready == tables => Progress::Done,
-            Some(CopyProgress { ready, tables }) => {
-                // Tenths keep the event log short.
-                wait(self.operation, format!("{} % of {tables} tables are copied", ready * 10 / tables * 10))
+        Ok(
+            match self.job(Side::Target, TransferCommand::Progress).await? {
+                Some(CopyProgress { ready, tables }) if ready == tables => Progress::Done,
+                Some(CopyProgress { ready, tables }) => {
+                    // Tenths keep the event log short.
+                    wait(
+                        self.operation,
+                        format!(
+                            "{} % of {tables} tables are copied",
+                            ready * 10 / tables * 10
+                        ),
+                    )
                     .await
-            }
-            None => Progress::Waiting,
-        })
+                }
+                None => Progress::Waiting,
+            },
+        )
     }
 
     async fn compare(&mut self) -> ApiResult<Progress> {
         let command = TransferCommand::Compare(self.publisher(Side::Source).await?);
-        let Some(rows) = self.job::<u64>(Side::Target, command).await? else { return Ok(Progress::Waiting) };
+        let Some(rows) = self.job::<u64>(Side::Target, command).await? else {
+            return Ok(Progress::Waiting);
+        };
         self.transfer.rows_compared = Some(rows);
-        Ok(self.log("compared", format!("the schemas and {rows} rows are equal; statistics are gathered")))
+        Ok(self.log(
+            "compared",
+            format!("the schemas and {rows} rows are equal; statistics are gathered"),
+        ))
     }
 
     /// The target is restorable from its first own commit on.
     async fn back_up(&mut self) -> ApiResult<Progress> {
         let (app, unit) = (&self.ctx.app, &self.target);
         if !self.transfer.needs_copy
-            || app.resources.get::<BackupRepositorySpec>(unit.spec.repository()).await?.is_none()
+            || app
+                .resources
+                .get::<BackupRepositorySpec>(unit.spec.repository())
+                .await?
+                .is_none()
         {
             return Ok(Progress::Done);
         }
         Ok(
-            match run_job(app, self.operation, (unit, &unit.status.home), Command::Backup { full: true })
-                .await?
+            match run_job(
+                app,
+                self.operation,
+                (unit, &unit.status.home),
+                Command::Backup { full: true },
+            )
+            .await?
             {
-                Some(Backup { label, .. }) => {
-                    self.log("backed up", format!("{} has the backup {label}", self.target.name()))
-                }
+                Some(Backup { label, .. }) => self.log(
+                    "backed up",
+                    format!("{} has the backup {label}", self.target.name()),
+                ),
                 None => Progress::Waiting,
             },
         )
@@ -413,18 +526,25 @@ impl Attempt<'_> {
         }
         handover::hold(&mut self.source.status, Timestamp::now());
         self.ctx.txn.save(&self.source)?;
-        Ok(self.log("holding", format!("gateways hold the requests for {}", self.source.name())))
+        Ok(self.log(
+            "holding",
+            format!("gateways hold the requests for {}", self.source.name()),
+        ))
     }
 
     async fn drain(&mut self) -> ApiResult<Progress> {
         let app = &self.ctx.app;
         let deadline = Instant::now() + Duration::from_millis(app.timing().drain_ms_max);
         loop {
-            let waiting = undrained_gateways(&ObservedState::of(app, &self.source).view(&self.source, None));
+            let waiting =
+                undrained_gateways(&ObservedState::of(app, &self.source).view(&self.source, None));
             if waiting.is_empty() {
                 break;
             } else if Instant::now() >= deadline {
-                return Err(rejected(format!("the cutover was aborted: {}", join(waiting))));
+                return Err(rejected(format!(
+                    "the cutover was aborted: {}",
+                    join(waiting)
+                )));
             }
             sleep(DRAIN_POLL).await;
         }
@@ -435,12 +555,28 @@ impl Attempt<'_> {
 
     fn switch(&mut self) -> ApiResult<Progress> {
         let now = Timestamp::now();
-        self.transfer.hold_ms =
-            self.source.status.handover().map(|it| now.as_millisecond() - it.since.as_millisecond());
-        handover::commit(&mut self.source, &mut self.target, &self.transfer.slots, now).map_err(rejected)?;
+        self.transfer.hold_ms = self
+            .source
+            .status
+            .handover()
+            .map(|it| now.as_millisecond() - it.since.as_millisecond());
+        handover::commit(
+            &mut self.source,
+            &mut self.target,
+            &self.transfer.slots,
+            now,
+        )
+        .map_err(rejected)?;
         self.save_both()?;
-        let (slots, target, source) = (join(&self.transfer.slots), self.target.name(), self.source.name());
-        Ok(self.log("switched", format!("{target} has the last commit of {source}, and owns slots {slots}")))
+        let (slots, target, source) = (
+            join(&self.transfer.slots),
+            self.target.name(),
+            self.source.name(),
+        );
+        Ok(self.log(
+            "switched",
+            format!("{target} has the last commit of {source}, and owns slots {slots}"),
+        ))
     }
 
     fn save_both(&mut self) -> ApiResult<()> {

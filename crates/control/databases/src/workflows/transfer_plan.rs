@@ -61,8 +61,17 @@ impl Transfer {
     }
 
     pub(super) fn summary(&self) -> String {
-        let version = self.version.as_ref().map(|it| format!(" on PostgreSQL {it}")).unwrap_or_default();
-        format!("transfer slots {} from {} to {}{version}", join(&self.slots), self.source, self.target)
+        let version = self
+            .version
+            .as_ref()
+            .map(|it| format!(" on PostgreSQL {it}"))
+            .unwrap_or_default();
+        format!(
+            "transfer slots {} from {} to {}{version}",
+            join(&self.slots),
+            self.source,
+            self.target
+        )
     }
 }
 
@@ -81,15 +90,21 @@ pub(super) async fn slot_owner(app: &App, id: &UnitId) -> ApiResult<Unit> {
     match unit.status.link() {
         _ if !unit.spec.slots.is_empty() => Ok(unit),
         Some(link) => app.require::<UnitSpec>(link.peer.as_str()).await,
-        None => Err(rejected(format!("{id} has no slots; `dujiang delete unit {id}` removes it"))),
+        None => Err(rejected(format!(
+            "{id} has no slots; `dujiang delete unit {id}` removes it"
+        ))),
     }
 }
 
 /// The other unit of an upgrade that is not finalized.
 pub(super) async fn upgrade_peer(app: &App, unit: &Unit) -> ApiResult<Unit> {
     let link = unit.status.link().filter(|link| link.is_upgrade);
-    let link = link
-        .ok_or_else(|| rejected(format!("{} has no major upgrade that awaits finalization", unit.name())))?;
+    let link = link.ok_or_else(|| {
+        rejected(format!(
+            "{} has no major upgrade that awaits finalization",
+            unit.name()
+        ))
+    })?;
     app.require::<UnitSpec>(link.peer.as_str()).await
 }
 
@@ -98,9 +113,17 @@ pub(super) async fn preflight(app: &App, request: &impl TransferRequest) -> ApiR
     let source = slot_owner(app, request.unit()).await?;
     let transfer = request.plan(app, &source).await?;
     if source.status.phase != Phase::Serving {
-        return Err(rejected(format!("{} is {}", source.name(), source.status.phase)));
+        return Err(rejected(format!(
+            "{} is {}",
+            source.name(),
+            source.status.phase
+        )));
     }
-    if let Some(version) = transfer.version.as_ref().filter(|_| source.status.link().is_none()) {
+    if let Some(version) = transfer
+        .version
+        .as_ref()
+        .filter(|_| source.status.link().is_none())
+    {
         check_installed(app, &source, version).await?;
     }
     agents::call::<()>(app, &source, &source.status.home, Command::CheckReplicable).await?;
@@ -112,11 +135,21 @@ async fn running_major(app: &App, unit: &Unit) -> ApiResult<u64> {
 }
 
 /// The first of `names` that is unused, or names the leftover of a failed transfer with this `version`.
-async fn free_name(app: &App, source: &Unit, version: Option<&str>, names: Vec<String>) -> ApiResult<UnitId> {
+async fn free_name(
+    app: &App,
+    source: &Unit,
+    version: Option<&str>,
+    names: Vec<String>,
+) -> ApiResult<UnitId> {
     for name in &names {
-        let id = UnitId::new(name).map_err(|error| ApiError::invalid(format!("params.into: {error}")))?;
+        let id = UnitId::new(name)
+            .map_err(|error| ApiError::invalid(format!("params.into: {error}")))?;
         let is_free = match app.resources.get::<UnitSpec>(name).await? {
-            None => app.store().get(&format!("{USED_NAMES}{name}")).await?.is_none(),
+            None => app
+                .store()
+                .get(&format!("{USED_NAMES}{name}"))
+                .await?
+                .is_none(),
             Some(unit) => {
                 let (spec, wanted) = (&unit.spec, &source.spec);
                 spec.slots.is_empty()
@@ -129,19 +162,31 @@ async fn free_name(app: &App, source: &Unit, version: Option<&str>, names: Vec<S
             return Ok(id);
         }
     }
-    Err(rejected(format!("the name {} is or was in use; choose another with --into", join(names.first()))))
+    Err(rejected(format!(
+        "the name {} is or was in use; choose another with --into",
+        join(names.first())
+    )))
 }
 
 /// The requested name, or else the defaults for the numbers from 1.
 fn candidates(into: Option<&UnitId>, default: impl Fn(u32) -> String) -> Vec<String> {
-    into.map_or_else(|| (1..10_000).map(default).collect(), |name| vec![name.to_string()])
+    into.map_or_else(
+        || (1..10_000).map(default).collect(),
+        |name| vec![name.to_string()],
+    )
 }
 
 /// A name without its trailing `-pgMAJOR` or `-pgMAJOR-N`.
 fn base_name(name: &str) -> &str {
-    let is_suffix =
-        |rest: &str| !rest.is_empty() && rest.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
-    name.rsplit_once("-pg").filter(|(_, rest)| is_suffix(rest)).map_or(name, |(base, _)| base)
+    let is_suffix = |rest: &str| {
+        !rest.is_empty()
+            && rest
+                .bytes()
+                .all(|byte| byte.is_ascii_digit() || byte == b'-')
+    };
+    name.rsplit_once("-pg")
+        .filter(|(_, rest)| is_suffix(rest))
+        .map_or(name, |(base, _)| base)
 }
 
 impl TransferRequest for UpgradeDatabase {
@@ -152,23 +197,43 @@ impl TransferRequest for UpgradeDatabase {
     async fn plan(&self, app: &App, source: &Unit) -> ApiResult<Transfer> {
         let major = major_version(&self.version)
             .map_err(|error| ApiError::invalid(format!("params.version: {error}")))?;
-        let (running, version) = (running_major(app, source).await?, Some(self.version.as_str()));
+        let (running, version) = (
+            running_major(app, source).await?,
+            Some(self.version.as_str()),
+        );
         if running >= major {
             let remedy = if running > major {
                 "; only `dujiang db upgrade rollback` leads to an earlier one"
             } else {
                 ""
             };
-            return Err(rejected(format!("{} already runs PostgreSQL {running}{remedy}", source.name())));
+            return Err(rejected(format!(
+                "{} already runs PostgreSQL {running}{remedy}",
+                source.name()
+            )));
         }
         let target = match upgrade_peer(app, source).await {
             // The upgrade was rolled back, and its unit still follows.
-            Ok(peer) if peer.version() == version => UnitId::new(peer.name()).map_err(ApiError::internal)?,
+            Ok(peer) if peer.version() == version => {
+                UnitId::new(peer.name()).map_err(ApiError::internal)?
+            }
             _ => {
                 check_unlinked(source)?;
                 let first = format!("{}-pg{major}", base_name(source.name()));
-                let default = |number| if number == 1 { first.clone() } else { format!("{first}-{number}") };
-                free_name(app, source, version, candidates(self.into.as_ref(), default)).await?
+                let default = |number| {
+                    if number == 1 {
+                        first.clone()
+                    } else {
+                        format!("{first}-{number}")
+                    }
+                };
+                free_name(
+                    app,
+                    source,
+                    version,
+                    candidates(self.into.as_ref(), default),
+                )
+                .await?
             }
         };
         Transfer::of_all_slots(source, target, Some(self.version.clone()))
@@ -184,9 +249,16 @@ impl TransferRequest for RollBackUpgrade {
         let peer = upgrade_peer(app, source).await?;
         let version = agents::running_version(app, &peer).await?;
         if major_version(&version).map_err(rejected)? > running_major(app, source).await? {
-            return Err(rejected(format!("the upgrade of {} is rolled back already", source.name())));
+            return Err(rejected(format!(
+                "the upgrade of {} is rolled back already",
+                source.name()
+            )));
         }
-        Transfer::of_all_slots(source, UnitId::new(peer.name()).map_err(ApiError::internal)?, Some(version))
+        Transfer::of_all_slots(
+            source,
+            UnitId::new(peer.name()).map_err(ApiError::internal)?,
+            Some(version),
+        )
     }
 }
 
@@ -198,8 +270,14 @@ impl TransferRequest for SplitUnit {
     async fn plan(&self, app: &App, source: &Unit) -> ApiResult<Transfer> {
         let (name, spec) = (source.name(), &source.spec);
         check_unlinked(source)?;
-        let application = app.require::<ApplicationSpec>(spec.application.as_str()).await?;
-        if application.spec.hooks.is_none_or(|hooks| hooks.split.is_none()) {
+        let application = app
+            .require::<ApplicationSpec>(spec.application.as_str())
+            .await?;
+        if application
+            .spec
+            .hooks
+            .is_none_or(|hooks| hooks.split.is_none())
+        {
             return Err(rejected(format!(
                 "{} declares no hooks.split, so its units cannot be split",
                 spec.application
@@ -211,19 +289,33 @@ impl TransferRequest for SplitUnit {
                 join(&spec.slots)
             ))
         })?;
-        let home = self.home.clone().unwrap_or_else(|| source.status.home.clone());
+        let home = self
+            .home
+            .clone()
+            .unwrap_or_else(|| source.status.home.clone());
         if !spec.replicas.contains(&home) {
-            return Err(ApiError::invalid(format!("params.home: must be one of {}", join(&spec.replicas))));
+            return Err(ApiError::invalid(format!(
+                "params.home: must be one of {}",
+                join(&spec.replicas)
+            )));
         }
-        let prefix = base_name(name).trim_end_matches(|it: char| it.is_ascii_digit()).trim_end_matches('-');
+        let prefix = base_name(name)
+            .trim_end_matches(|it: char| it.is_ascii_digit())
+            .trim_end_matches('-');
         let is_upgraded = |name: &String| {
-            app.cache().units.keys().any(|id| id.as_str() != name && base_name(id.as_str()) == name)
+            app.cache()
+                .units
+                .keys()
+                .any(|id| id.as_str() != name && base_name(id.as_str()) == name)
         };
         let mut names = candidates(self.into.as_ref(), |number| format!("{prefix}-{number}"));
         names.retain(|name| self.into.is_some() || !is_upgraded(name));
         let target = free_name(app, source, source.version(), names).await?;
-        if let Some(leftover) =
-            app.cache().units.get(&target).filter(|it| self.home.is_some() && it.status.home != home)
+        if let Some(leftover) = app
+            .cache()
+            .units
+            .get(&target)
+            .filter(|it| self.home.is_some() && it.status.home != home)
         {
             let at = &leftover.status.home;
             return Err(rejected(format!(
@@ -240,11 +332,18 @@ impl TransferRequest for SplitUnit {
 }
 
 /// The slots that move and those that stay. By default the upper half moves. `None` unless both parts have slots.
-fn divide(owned: &[SlotRange], requested: &[SlotRange]) -> Option<(Vec<SlotRange>, Vec<SlotRange>)> {
+fn divide(
+    owned: &[SlotRange],
+    requested: &[SlotRange],
+) -> Option<(Vec<SlotRange>, Vec<SlotRange>)> {
     let mut kept = expand(owned);
     let (total, moved) = (
         kept.len(),
-        if requested.is_empty() { kept[kept.len().div_ceil(2)..].to_vec() } else { expand(requested) },
+        if requested.is_empty() {
+            kept[kept.len().div_ceil(2)..].to_vec()
+        } else {
+            expand(requested)
+        },
     );
     kept.retain(|slot| moved.binary_search(slot).is_err());
     (!kept.is_empty() && !moved.is_empty() && kept.len() + moved.len() == total)
@@ -257,8 +356,11 @@ mod tests {
 
     #[test]
     fn divides_slots() {
-        let ranges =
-            |text: &str| text.split_whitespace().map(|it| it.parse().unwrap()).collect::<Vec<SlotRange>>();
+        let ranges = |text: &str| {
+            text.split_whitespace()
+                .map(|it| it.parse().unwrap())
+                .collect::<Vec<SlotRange>>()
+        };
         for (owned, requested, expected) in [
             ("0-5460", "", Some(("2731-5460", "0-2730"))),
             ("10-19 0-1", "", Some(("14-19", "0-1 10-13"))),
@@ -268,7 +370,11 @@ mod tests {
             ("0-9", "5-10", None),
         ] {
             let expected = expected.map(|(moved, kept)| (ranges(moved), ranges(kept)));
-            assert_eq!(divide(&ranges(owned), &ranges(requested)), expected, "{owned} / {requested}");
+            assert_eq!(
+                divide(&ranges(owned), &ranges(requested)),
+                expected,
+                "{owned} / {requested}"
+            );
         }
     }
 

@@ -88,18 +88,27 @@ impl Workflow for UpdateWorkflow {
         match step {
             UpdateStep::Preflight => {
                 check_exclusive(&ctx.app, database, EXCLUSIVE, Some(operation))?;
-                preflight(&ctx.app, &ctx.app.require::<UnitSpec>(database.as_str()).await?, change).await?;
+                preflight(
+                    &ctx.app,
+                    &ctx.app.require::<UnitSpec>(database.as_str()).await?,
+                    change,
+                )
+                .await?;
             }
             UpdateStep::Apply => {
                 let mut unit = ctx.lock_unit(database).await?;
                 let before = unit.spec.parameters.clone();
-                unit.spec.parameters.retain(|name, _| !change.reset.contains(name));
+                unit.spec
+                    .parameters
+                    .retain(|name, _| !change.reset.contains(name));
                 unit.spec.parameters.extend(change.set.clone());
                 unit.metadata.generation += u64::from(unit.spec.parameters != before);
                 unit.status.version = change.version.clone().or(unit.status.version);
                 ctx.txn.save(&unit)?;
-                operation.status.result =
-                    Some(json!(UpdateProgress { home: unit.status.home, moves: Vec::new() }));
+                operation.status.result = Some(json!(UpdateProgress {
+                    home: unit.status.home,
+                    moves: Vec::new()
+                }));
             }
             UpdateStep::Restart => return restart(ctx, database, operation).await,
         }
@@ -117,18 +126,35 @@ pub(super) fn validate(change: &DatabaseChange) -> ApiResult<()> {
     if let Some(version) = &change.version {
         errors.check("version", parameters::major_version(version).map(drop));
     }
-    if errors.0.is_empty() { Ok(()) } else { Err(ApiError::from(errors.0)) }
+    if errors.0.is_empty() {
+        Ok(())
+    } else {
+        Err(ApiError::from(errors.0))
+    }
 }
 
 /// Checks that every replica's agent is reachable and has the requested version.
 pub(super) async fn preflight(app: &App, unit: &Unit, change: &DatabaseChange) -> ApiResult<()> {
     let (name, view) = (unit.name(), agents::view(app, unit).await?);
-    if let Some(dc) = unit.spec.replicas.iter().find(|dc| !view.replicas.contains_key(dc)) {
-        return Err(rejected(format!("the replica of {name} in {dc} is unreachable; see `dujiang status`")));
+    if let Some(dc) = unit
+        .spec
+        .replicas
+        .iter()
+        .find(|dc| !view.replicas.contains_key(dc))
+    {
+        return Err(rejected(format!(
+            "the replica of {name} in {dc} is unreachable; see `dujiang status`"
+        )));
     }
-    let Some(version) = &change.version else { return Ok(()) };
-    let running = view.replicas.get(&view.home).and_then(|report| report.version.as_deref());
-    let running = running.ok_or_else(|| rejected(format!("the primary of {name} does not respond")))?;
+    let Some(version) = &change.version else {
+        return Ok(());
+    };
+    let running = view
+        .replicas
+        .get(&view.home)
+        .and_then(|report| report.version.as_deref());
+    let running =
+        running.ok_or_else(|| rejected(format!("the primary of {name} does not respond")))?;
     if parameters::major_version(running) != parameters::major_version(version) {
         return Err(rejected(format!(
             "{name} runs PostgreSQL {running}, so this needs the workflow upgrade-database"
@@ -156,12 +182,20 @@ pub(super) async fn check_installed(app: &App, unit: &Unit, version: &str) -> Ap
 }
 
 fn no_standby(unit: &Unit) -> String {
-    format!("{} has no standby to take over during the restart; add a replica", unit.name())
+    format!(
+        "{} has no standby to take over during the restart; add a replica",
+        unit.name()
+    )
 }
 
 async fn restart(ctx: &mut Context, id: &UnitId, operation: &mut Operation) -> ApiResult<Progress> {
     let (mut progress, app): (UpdateProgress, _) = (stored(operation)?, &ctx.app);
-    if app.cache().operations.values().any(|other| other.spec.unit().as_ref() == Some(id)) {
+    if app
+        .cache()
+        .operations
+        .values()
+        .any(|other| other.spec.unit().as_ref() == Some(id))
+    {
         return Ok(Progress::Waiting);
     }
     let unit = app.require::<UnitSpec>(id.as_str()).await?;
@@ -169,20 +203,32 @@ async fn restart(ctx: &mut Context, id: &UnitId, operation: &mut Operation) -> A
     match next_action(app, &unit, &view, &progress.home)? {
         RollingAction::Wait(reason) => Ok(wait(operation, reason).await),
         RollingAction::Restart(dc) => {
-            let reason =
-                format!("the standby in {dc} restarts for {}", join(&view.replicas[&dc].pending_restart));
+            let reason = format!(
+                "the standby in {dc} restarts for {}",
+                join(&view.replicas[&dc].pending_restart)
+            );
             // The replica is briefly unavailable if it is restarting already.
-            let request = JobRequest { id: operation.name().to_owned(), command: Command::Restart };
+            let request = JobRequest {
+                id: operation.name().to_owned(),
+                command: Command::Restart,
+            };
             agents::poll::<()>(app, &unit, &dc, &request).await?;
             Ok(wait(operation, reason).await)
         }
-        RollingAction::Move(_) if progress.moves.len() >= MOVES_MAX => {
-            Err(rejected(format!("the moves keep failing; see {}", join(progress.moves))))
-        }
+        RollingAction::Move(_) if progress.moves.len() >= MOVES_MAX => Err(rejected(format!(
+            "the moves keep failing; see {}",
+            join(progress.moves)
+        ))),
         RollingAction::Move(to) => {
             let reason = format!("{id} moves to {to}");
-            let child =
-                child_operation(operation, OperationSpec::new(&Move { unit: id.clone(), to }), &reason);
+            let child = child_operation(
+                operation,
+                OperationSpec::new(&Move {
+                    unit: id.clone(),
+                    to,
+                }),
+                &reason,
+            );
             ctx.txn.save(&child)?;
             progress.moves.push(child.name().to_owned());
             operation.status.result = Some(json!(progress));
@@ -190,7 +236,10 @@ async fn restart(ctx: &mut Context, id: &UnitId, operation: &mut Operation) -> A
             Ok(Progress::Waiting)
         }
         RollingAction::Finish => {
-            let version = view.replicas[&view.home].version.as_deref().unwrap_or_default();
+            let version = view.replicas[&view.home]
+                .version
+                .as_deref()
+                .unwrap_or_default();
             let reason = format!("all replicas run PostgreSQL {version} with the current settings");
             operation.status.log("updated", reason, Timestamp::now());
             Ok(Progress::Done)
@@ -205,25 +254,47 @@ fn next_action(
     original_home: &DcId,
 ) -> ApiResult<RollingAction> {
     let (observed, home) = (ObservedState::of(app, unit), &unit.status.home);
-    let (state, wait) = (observed.view(unit, None), |reason| Ok(RollingAction::Wait(reason)));
-    let is_current =
-        |dc: &DcId| view.replicas.get(dc).is_some_and(|it| it.revision >= unit.metadata.revision);
+    let (state, wait) = (observed.view(unit, None), |reason| {
+        Ok(RollingAction::Wait(reason))
+    });
+    let is_current = |dc: &DcId| {
+        view.replicas
+            .get(dc)
+            .is_some_and(|it| it.revision >= unit.metadata.revision)
+    };
     if unit.status.phase != Phase::Serving || !unit.spec.replicas.iter().all(is_current) {
         return wait("every replica must report its settings".to_owned());
     }
-    let is_pending = |dc: &DcId| view.replicas.get(dc).is_some_and(|it| !it.pending_restart.is_empty());
+    let is_pending = |dc: &DcId| {
+        view.replicas
+            .get(dc)
+            .is_some_and(|it| !it.pending_restart.is_empty())
+    };
     let is_running = |dc: &DcId| {
         let state = observed.fresh_report(dc).map(|report| &report.state);
         view.replicas[dc].version.is_some()
-            && matches!(state, Some(ReplicaState::Following { streaming: true, .. }))
+            && matches!(
+                state,
+                Some(ReplicaState::Following {
+                    streaming: true,
+                    ..
+                })
+            )
     };
     let mut standbys: Vec<&DcId> = unit.spec.replicas.iter().filter(|dc| *dc != home).collect();
-    let region = |dc: &DcId| unit.status.placement.get(dc).map(|placement| &placement.region);
+    let region = |dc: &DcId| {
+        unit.status
+            .placement
+            .get(dc)
+            .map(|placement| &placement.region)
+    };
     standbys.sort_by_key(|dc| (is_running(dc), region(dc) != region(home)));
     // A standby that is down comes first: the change may be its remedy, and the others must not stop meanwhile.
     if let Some(&dc) = standbys.iter().find(|dc| is_pending(dc) || !is_running(dc)) {
         if !is_pending(dc) {
-            let error = observed.fresh_report(dc).and_then(|report| report.error.as_ref());
+            let error = observed
+                .fresh_report(dc)
+                .and_then(|report| report.error.as_ref());
             return wait(format!(
                 "the standby in {dc} must stream again{}",
                 error.map(|it| format!(": {it}")).unwrap_or_default()
@@ -239,7 +310,10 @@ fn next_action(
         }
     }
     let first = standbys.first().ok_or_else(|| rejected(no_standby(unit)))?;
-    match standbys.iter().find(|to| move_rejection(&state, to).is_none()) {
+    match standbys
+        .iter()
+        .find(|to| move_rejection(&state, to).is_none())
+    {
         Some(&to) => Ok(RollingAction::Move(to.clone())),
         None => wait(format!(
             "a move to {first} fails the rule {}",

@@ -14,8 +14,8 @@ use jiff::Timestamp;
 use serde_json::json;
 
 use super::steps::{
-    COPY_TIMEOUT_S, RestorePlan, check_exclusive, delete_everywhere, plan_restore, require_repository,
-    run_job, stored,
+    COPY_TIMEOUT_S, RestorePlan, check_exclusive, delete_everywhere, plan_restore,
+    require_repository, run_job, stored,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,8 +64,13 @@ impl Workflow for VerifyWorkflow {
             }
             VerifyStep::Restore => {
                 let RestorePlan { dc, series } = stored(operation)?;
-                let Some(copy) =
-                    run_job::<DatabaseCopy>(app, operation, (&unit, &dc), Command::Verify { series }).await?
+                let Some(copy) = run_job::<DatabaseCopy>(
+                    app,
+                    operation,
+                    (&unit, &dc),
+                    Command::Verify { series },
+                )
+                .await?
                 else {
                     return Ok(Progress::Waiting);
                 };
@@ -73,12 +78,23 @@ impl Workflow for VerifyWorkflow {
                 let has_check = cache
                     .applications
                     .get(&unit.spec.application)
-                    .is_some_and(|it| it.spec.hooks.iter().any(|hooks| hooks.restore_check.is_some()));
-                let check =
-                    if has_check { "the application's check passed" } else { "the application has no check" };
+                    .is_some_and(|it| {
+                        it.spec
+                            .hooks
+                            .iter()
+                            .any(|hooks| hooks.restore_check.is_some())
+                    });
+                let check = if has_check {
+                    "the application's check passed"
+                } else {
+                    "the application has no check"
+                };
                 operation.status.log(
                     "verified",
-                    format!("recovered until {:.0}; {check}", copy.recovered_until.unwrap_or_default()),
+                    format!(
+                        "recovered until {:.0}; {check}",
+                        copy.recovered_until.unwrap_or_default()
+                    ),
                     Timestamp::now(),
                 );
                 operation.status.result = Some(json!(copy));
@@ -86,9 +102,12 @@ impl Workflow for VerifyWorkflow {
             }
             VerifyStep::Record => {
                 let command = Command::MarkVerified {
-                    backup: stored::<DatabaseCopy>(operation)?.backup.unwrap_or_default(),
+                    backup: stored::<DatabaseCopy>(operation)?
+                        .backup
+                        .unwrap_or_default(),
                 };
-                let done = run_job::<()>(app, operation, (&unit, &unit.status.home), command).await?;
+                let done =
+                    run_job::<()>(app, operation, (&unit, &unit.status.home), command).await?;
                 Ok(done.map_or(Progress::Waiting, |()| Progress::Done))
             }
         }

@@ -43,8 +43,10 @@ impl Workflow for WriteAccessWorkflow {
                 "params.reason: must be one line of 1 to {REASON_CHARS_MAX} characters"
             )));
         }
-        Ok(Admission::new(format!("write to {database} with psql for one hour: {reason}"))
-            .approval(APPROVAL_TTL))
+        Ok(Admission::new(format!(
+            "write to {database} with psql for one hour: {reason}"
+        ))
+        .approval(APPROVAL_TTL))
     }
 
     async fn run(
@@ -67,18 +69,30 @@ impl Workflow for WriteAccessWorkflow {
 /// How much longer the caller may write to a unit.
 pub(crate) async fn remaining(app: &App, caller: &Caller, unit: &str) -> ApiResult<Duration> {
     let remaining = |operation: &Operation| {
-        let is_own =
-            operation.spec.requested_by == caller.name && operation.status.state == OperationState::Succeeded;
+        let is_own = operation.spec.requested_by == caller.name
+            && operation.status.state == OperationState::Succeeded;
         operation
             .spec
             .parse::<GrantWriteAccess>()
             .filter(|grant| is_own && grant.database.as_str() == unit)?;
-        let granted = operation.status.events.iter().find(|event| event.name == "granted")?.at;
+        let granted = operation
+            .status
+            .events
+            .iter()
+            .find(|event| event.name == "granted")?
+            .at;
         Duration::try_from((granted + DURATION).duration_since(Timestamp::now())).ok()
     };
-    app.resources.list::<OperationSpec>().await?.iter().filter_map(remaining).max().ok_or_else(|| {
-        let detail =
-            format!("writing needs an approval; run `dujiang db request-write {unit} --reason TEXT`");
-        ApiError::new(Code::Forbidden, detail)
-    })
+    app.resources
+        .list::<OperationSpec>()
+        .await?
+        .iter()
+        .filter_map(remaining)
+        .max()
+        .ok_or_else(|| {
+            let detail = format!(
+                "writing needs an approval; run `dujiang db request-write {unit} --reason TEXT`"
+            );
+            ApiError::new(Code::Forbidden, detail)
+        })
 }

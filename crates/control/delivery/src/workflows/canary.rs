@@ -38,7 +38,9 @@ pub(super) fn condition(application: &Application) -> Option<&Condition> {
 }
 
 pub(super) fn failure(application: &Application) -> Option<String> {
-    condition(application).filter(|it| it.status == ConditionStatus::False).map(|it| it.reason.clone())
+    condition(application)
+        .filter(|it| it.status == ConditionStatus::False)
+        .map(|it| it.reason.clone())
 }
 
 /// Whether the spec's revision is ready and alone in every data center that reports.
@@ -69,9 +71,18 @@ pub(super) fn canary_of<'a>(application: &'a Application, release: &str) -> Opti
 }
 
 /// Stages a change of the canary's traffic.
-pub(super) fn route(ctx: &mut Context, application: &Application, traffic: CanaryTraffic) -> ApiResult<()> {
+pub(super) fn route(
+    ctx: &mut Context,
+    application: &Application,
+    traffic: CanaryTraffic,
+) -> ApiResult<()> {
     let mut application = application.clone();
-    application.status.canary.as_mut().ok_or_else(|| rejected("the canary was removed"))?.traffic = traffic;
+    application
+        .status
+        .canary
+        .as_mut()
+        .ok_or_else(|| rejected("the canary was removed"))?
+        .traffic = traffic;
     Ok(ctx.txn.save(&application)?)
 }
 
@@ -84,11 +95,18 @@ pub(super) fn remove(ctx: &mut Context, mut application: Application) -> ApiResu
 
 /// The first cohort of the canary of the rollout with this UID.
 pub(super) fn preview_cohort(uid: &str) -> Cohort {
-    Cohort { header: Some(HEADER_PREVIEW.to_owned()), claim: None, values: vec![uid.to_owned()] }
+    Cohort {
+        header: Some(HEADER_PREVIEW.to_owned()),
+        claim: None,
+        values: vec![uid.to_owned()],
+    }
 }
 
 fn preview(operation: &Operation) -> CanaryTraffic {
-    CanaryTraffic { cohorts: vec![preview_cohort(&operation.metadata.uid)], ..CanaryTraffic::default() }
+    CanaryTraffic {
+        cohorts: vec![preview_cohort(&operation.metadata.uid)],
+        ..CanaryTraffic::default()
+    }
 }
 
 /// Starts the release's instances beside the stable ones, and waits until all are ready.
@@ -102,7 +120,10 @@ pub(super) async fn start(
     let canary = canary_of(application, records.release.name())
         .filter(|it| it.traffic.cohorts == preview(operation).cohorts);
     if canary.is_none() && !is_first {
-        let (template, mut next) = (Plan::new(&ctx.app, records).await?.spec.template(), application.clone());
+        let (template, mut next) = (
+            Plan::new(&ctx.app, records).await?.spec.template(),
+            application.clone(),
+        );
         next.metadata.generation += 1;
         let revision = next
             .status
@@ -110,39 +131,62 @@ pub(super) async fn start(
             .iter()
             .find(|it| it.template == template)
             .map_or(next.metadata.generation, |it| it.number);
-        next.status.revisions.extend(
-            (revision == next.metadata.generation).then_some(InstanceRevision { number: revision, template }),
-        );
-        next.status.canary = Some(Canary { revision, is_ready: false, traffic: preview(operation) });
+        next.status
+            .revisions
+            .extend(
+                (revision == next.metadata.generation).then_some(InstanceRevision {
+                    number: revision,
+                    template,
+                }),
+            );
+        next.status.canary = Some(Canary {
+            revision,
+            is_ready: false,
+            traffic: preview(operation),
+        });
         ctx.txn.save(&next)?;
         operation.status.log(
             "starting",
-            format!("{} starts as revision {revision} in all data centers", records.release.name()),
+            format!(
+                "{} starts as revision {revision} in all data centers",
+                records.release.name()
+            ),
             Timestamp::now(),
         );
         return Ok(Progress::Waiting);
     }
-    let is_late =
-        operation.status.step.as_ref().is_some_and(|step| step.since + FIRST_START_GRACE < Timestamp::now());
+    let is_late = operation
+        .status
+        .step
+        .as_ref()
+        .is_some_and(|step| step.since + FIRST_START_GRACE < Timestamp::now());
     if let Some(reason) = failure(application).filter(|_| !is_first || is_late) {
         return Err(rejected(reason));
     }
-    let is_initializing =
-        ctx.app.cache().units.values().any(|it| {
-            it.spec.application == records.stage.application && it.status.phase == Phase::Initializing
-        });
+    let is_initializing = ctx.app.cache().units.values().any(|it| {
+        it.spec.application == records.stage.application && it.status.phase == Phase::Initializing
+    });
     let is_ready = canary.map_or_else(|| is_updated(application), |canary| canary.is_ready);
     if is_ready && !is_initializing {
         return Ok(Progress::Done);
     }
 
-    let pending = condition(application).filter(|condition| condition.status == ConditionStatus::Unknown);
+    let pending =
+        condition(application).filter(|condition| condition.status == ConditionStatus::Unknown);
     Ok(wait(operation, pending.map_or("", |condition| &condition.reason)).await)
 }
 
 /// Requests the stage's `verify` paths from the new instances, through a gateway.
-pub(super) async fn probe(app: &App, records: &Records, operation: &mut Operation) -> ApiResult<Progress> {
-    let (spec, paths, cache) = (&records.application()?.spec, &records.stage.verify, app.cache());
+pub(super) async fn probe(
+    app: &App,
+    records: &Records,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let (spec, paths, cache) = (
+        &records.application()?.spec,
+        &records.stage.verify,
+        app.cache(),
+    );
     if !paths.is_empty() {
         if spec.hostnames.is_empty() && !spec.sdk {
             return Err(rejected(format!(
@@ -150,25 +194,32 @@ pub(super) async fn probe(app: &App, records: &Records, operation: &mut Operatio
                 records.stage.application
             )));
         }
-        let host =
-            app.hosts_nearest_first().into_iter().find(|host| spec.data_centers.contains(&host.spec.dc));
+        let host = app
+            .hosts_nearest_first()
+            .into_iter()
+            .find(|host| spec.data_centers.contains(&host.spec.dc));
         let gateway = host.and_then(|host| {
-            Some(host.spec.gateway_url(&cache.datacenters.get(&host.spec.dc)?.spec.gateway))
+            Some(
+                host.spec
+                    .gateway_url(&cache.datacenters.get(&host.spec.dc)?.spec.gateway),
+            )
         });
         // A gateway with an older table would send the requests to the stable version.
         let Some(gateway) = gateway.filter(|_| has_current_routes(app)) else {
             return Ok(wait(operation, "").await);
         };
-        let client =
-            anonymous_http_client(app.trust.ca.certificate()).map_err(ApiError::internal)?.https_only(false);
+        let client = anonymous_http_client(app.trust.ca.certificate())
+            .map_err(ApiError::internal)?
+            .https_only(false);
         let client = client
             .redirect(reqwest::redirect::Policy::none())
             .timeout(PROBE_TIMEOUT)
             .build()
             .map_err(ApiError::internal)?;
         for path in paths {
-            let request =
-                client.get(format!("{gateway}{path}")).header(HEADER_PREVIEW, &operation.metadata.uid);
+            let request = client
+                .get(format!("{gateway}{path}"))
+                .header(HEADER_PREVIEW, &operation.metadata.uid);
             let request = spec
                 .hostnames
                 .iter()
@@ -189,28 +240,50 @@ pub(super) async fn probe(app: &App, records: &Records, operation: &mut Operatio
     }
     operation.status.log(
         "verified",
-        format!("all instances are ready, and {} paths responded with 2xx", paths.len()),
+        format!(
+            "all instances are ready, and {} paths responded with 2xx",
+            paths.len()
+        ),
         Timestamp::now(),
     );
     Ok(Progress::Done)
 }
 
 /// The requests of the first `count` steps.
-pub(super) fn traffic(records: &Records, count: usize, window: u64, operation: &Operation) -> CanaryTraffic {
-    let mut traffic = CanaryTraffic { window, ..preview(operation) };
+pub(super) fn traffic(
+    records: &Records,
+    count: usize,
+    window: u64,
+    operation: &Operation,
+) -> CanaryTraffic {
+    let mut traffic = CanaryTraffic {
+        window,
+        ..preview(operation)
+    };
     for step in records.stage.steps.iter().take(count) {
         traffic.percent = traffic.percent.max(step.percent);
         traffic.units.extend(step.units.clone());
-        traffic
-            .cohorts
-            .extend(step.cohorts.iter().filter_map(|name| records.pipeline.spec.cohorts.get(name)).cloned());
+        traffic.cohorts.extend(
+            step.cohorts
+                .iter()
+                .filter_map(|name| records.pipeline.spec.cohorts.get(name))
+                .cloned(),
+        );
     }
     traffic
 }
 
-async fn observe(app: &App, records: &Records, revision: u64, window: u64) -> ApiResult<Observation> {
+async fn observe(
+    app: &App,
+    records: &Records,
+    revision: u64,
+    window: u64,
+) -> ApiResult<Observation> {
     let (application, id) = (records.application()?, &records.stage.application);
-    let mut seen = Observation { crash: failure(application), ..Observation::default() };
+    let mut seen = Observation {
+        crash: failure(application),
+        ..Observation::default()
+    };
     for sample in app
         .observed()
         .gateways
@@ -224,10 +297,14 @@ async fn observe(app: &App, records: &Records, revision: u64, window: u64) -> Ap
     for check in &records.stage.analysis.checks {
         let mut values = [None; 2];
         for (value, operator) in values.iter_mut().zip(["=", "!="]) {
-            let query = check
-                .query
-                .replace("$instances", &format!("process=\"{id}\",revision{operator}\"{revision}\""));
-            *value = proxy::query(app, &query).await.filter(|all| all.len() == 1).map(|all| all[0]);
+            let query = check.query.replace(
+                "$instances",
+                &format!("process=\"{id}\",revision{operator}\"{revision}\""),
+            );
+            *value = proxy::query(app, &query)
+                .await
+                .filter(|all| all.len() == 1)
+                .map(|all| all[0]);
         }
         seen.checks.push(values);
     }
@@ -242,34 +319,64 @@ pub(super) async fn analyze(
     progress: &mut RolloutProgress,
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
-    let (app, application, steps) = (&ctx.app.clone(), records.application()?, &records.stage.steps);
+    let (app, application, steps) = (
+        &ctx.app.clone(),
+        records.application()?,
+        &records.stage.steps,
+    );
     let revision = canary_of(application, records.release.name())
         .ok_or_else(|| rejected("the canary was removed"))?
         .revision;
     let (cache, count) = (app.cache(), progress.steps.len());
-    let units = cache.units.values().filter(|unit| unit.spec.application == records.stage.application);
+    let units = cache
+        .units
+        .values()
+        .filter(|unit| unit.spec.application == records.stage.application);
     let epochs = units
         .map(|unit| {
             2 * unit.status.epoch.0
                 - u64::from(unit.status.phase == Phase::Serving && unit.status.epoch.0 > 0)
         })
         .sum();
-    let baseline = count.checked_sub(2).map(|index| progress.steps[index].stable.clone()).unwrap_or_default();
-    if let Some((current, step)) = progress.steps.last_mut().zip(steps.get(count.wrapping_sub(1))) {
+    let baseline = count
+        .checked_sub(2)
+        .map(|index| progress.steps[index].stable.clone())
+        .unwrap_or_default();
+    if let Some((current, step)) = progress
+        .steps
+        .last_mut()
+        .zip(steps.get(count.wrapping_sub(1)))
+    {
         if current.epochs != epochs {
             current.restart(epochs, Timestamp::now());
-            wait(operation, "a unit has changed its home, so the step's analysis starts again").await;
-            return route(ctx, application, traffic(records, count, current.window(), operation))
-                .map(|()| Progress::Waiting);
+            wait(
+                operation,
+                "a unit has changed its home, so the step's analysis starts again",
+            )
+            .await;
+            return route(
+                ctx,
+                application,
+                traffic(records, count, current.window(), operation),
+            )
+            .map(|()| Progress::Waiting);
         }
         tokio::time::sleep(ANALYSIS_INTERVAL).await;
         let seen = observe(app, records, revision, current.window()).await?;
-        match current.evaluate(&records.stage.analysis, step.duration_s, seen, &baseline, Timestamp::now()) {
+        match current.evaluate(
+            &records.stage.analysis,
+            step.duration_s,
+            seen,
+            &baseline,
+            Timestamp::now(),
+        ) {
             Decision::Wait(_) => return Ok(Progress::Waiting),
             Decision::Fail(reason) => {
                 log_verdict(operation, count, current, false);
-                operation.status.abort =
-                    Some(format!("rolled back at step {count} ({}): {reason}", current.description));
+                operation.status.abort = Some(format!(
+                    "rolled back at step {count} ({}): {reason}",
+                    current.description
+                ));
                 return Ok(Progress::Waiting);
             }
             Decision::Pass if !current.is_passed => {
@@ -283,16 +390,27 @@ pub(super) async fn analyze(
     if operation.status.paused {
         return Ok(wait(operation, "").await);
     }
-    let Some(step) = steps.get(count) else { return Ok(Progress::Done) };
+    let Some(step) = steps.get(count) else {
+        return Ok(Progress::Done);
+    };
     let mut next = StepAnalysis::new(step.describe(), epochs, Timestamp::now());
     next.is_passed = !step.has_customers();
     operation.status.log(
         "canary",
-        format!("step {} of {}: {}", count + 1, steps.len(), next.description),
+        format!(
+            "step {} of {}: {}",
+            count + 1,
+            steps.len(),
+            next.description
+        ),
         next.started_at,
     );
     pause_if(next.is_passed && mode == Mode::Normal, operation);
-    route(ctx, application, traffic(records, count + 1, next.window(), operation))?;
+    route(
+        ctx,
+        application,
+        traffic(records, count + 1, next.window(), operation),
+    )?;
     progress.steps.push(next);
     Ok(Progress::Waiting)
 }
@@ -302,22 +420,40 @@ fn pause_if(is_gate: bool, operation: &mut Operation) {
         operation.status.paused = true;
         operation.status.log(
             "paused",
-            format!("waiting for `dujiang rollout promote {}`", operation.spec.target.name),
+            format!(
+                "waiting for `dujiang rollout promote {}`",
+                operation.spec.target.name
+            ),
             Timestamp::now(),
         );
     }
 }
 
 fn log_verdict(operation: &mut Operation, number: usize, step: &StepAnalysis, holds: bool) {
-    let [canary, stable] = [&step.canary, &step.stable]
-        .map(|it| format!("{} requests, {} errors, p95 ≤ {} ms", it.requests(), it.errors, it.p95_ms()));
+    let [canary, stable] = [&step.canary, &step.stable].map(|it| {
+        format!(
+            "{} requests, {} errors, p95 ≤ {} ms",
+            it.requests(),
+            it.errors,
+            it.p95_ms()
+        )
+    });
     let detail = format!("canary: {canary}; stable: {stable}");
-    operation.status.log(if holds { "passed" } else { "regression" }, &detail, Timestamp::now());
+    operation.status.log(
+        if holds { "passed" } else { "regression" },
+        &detail,
+        Timestamp::now(),
+    );
     let verdict = Verdict {
         name: format!("step {number}: {}", step.description),
         holds: Some(holds),
         unknown: false,
         detail,
     };
-    operation.status.events.last_mut().into_iter().for_each(|event| event.rules.push(verdict.clone()));
+    operation
+        .status
+        .events
+        .last_mut()
+        .into_iter()
+        .for_each(|event| event.rules.push(verdict.clone()));
 }

@@ -15,7 +15,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Stages the suspension of the application, and withdraws its routes.
 pub(super) async fn suspend(ctx: &mut Context, release: &str) -> ApiResult<()> {
-    let Some(mut application) = owned_application(ctx, release).await? else { return Ok(()) };
+    let Some(mut application) = owned_application(ctx, release).await? else {
+        return Ok(());
+    };
 
     application.spec.suspended = true;
     // With the SDK, routes are not part of a release, so the next one would not restore them.
@@ -30,19 +32,28 @@ pub(super) async fn suspend(ctx: &mut Context, release: &str) -> ApiResult<()> {
 
 /// Deletes the suspended application. It stays if anything depends on it, such as a database or a secret.
 pub(super) async fn remove(ctx: &Context, release: &str) -> ApiResult<()> {
-    let Some(application) = owned_application(ctx, release).await? else { return Ok(()) };
+    let Some(application) = owned_application(ctx, release).await? else {
+        return Ok(());
+    };
     let name = application.name();
 
     // A new application of this name starts at the same revision, and would take these instances for its own.
     if has_instances(&ctx.app, name) {
         tokio::time::sleep(RETRY_DELAY).await;
-        return Err(ApiError::new(Code::UnitUnavailable, format!("the instances of {name} are stopping")));
+        return Err(ApiError::new(
+            Code::UnitUnavailable,
+            format!("the instances of {name} are stopping"),
+        ));
     }
 
     let _lock = ctx.app.write_lock.lock().await;
     match admission::delete(&ctx.app, ApplicationSpec::PLURAL, name).await {
         Err(error) if error.0.code == Code::Rejected => {
-            tracing::info!(application = name, reason = error.0.detail, "the application stays suspended");
+            tracing::info!(
+                application = name,
+                reason = error.0.detail,
+                "the application stays suspended"
+            );
             Ok(())
         }
         result => result,
@@ -51,18 +62,45 @@ pub(super) async fn remove(ctx: &Context, release: &str) -> ApiResult<()> {
 
 /// The application that this rollout brought up, unless someone has since replaced its program.
 async fn owned_application(ctx: &Context, release: &str) -> ApiResult<Option<Application>> {
-    let progress = ctx.operation_result.clone().and_then(|result| serde_json::from_value(result).ok());
-    let Some(RolloutProgress { application, owns_application: true, .. }) = progress else { return Ok(None) };
+    let progress = ctx
+        .operation_result
+        .clone()
+        .and_then(|result| serde_json::from_value(result).ok());
+    let Some(RolloutProgress {
+        application,
+        owns_application: true,
+        ..
+    }) = progress
+    else {
+        return Ok(None);
+    };
 
-    let stored = ctx.app.resources.get::<ApplicationSpec>(&application).await?;
-    Ok(stored.filter(|stored| stored.spec.release.as_ref().is_some_and(|running| running.name == release)))
+    let stored = ctx
+        .app
+        .resources
+        .get::<ApplicationSpec>(&application)
+        .await?;
+    Ok(stored.filter(|stored| {
+        stored
+            .spec
+            .release
+            .as_ref()
+            .is_some_and(|running| running.name == release)
+    }))
 }
 
 fn has_instances(app: &App, application: &str) -> bool {
     let observed = app.observed();
-    let reporting = observed.agents.values().filter(|agent| app.age_ms(agent.at) <= app.timing().fresh_ms);
+    let reporting = observed
+        .agents
+        .values()
+        .filter(|agent| app.age_ms(agent.at) <= app.timing().fresh_ms);
 
     reporting
         .flat_map(|agent| agent.report.instances.keys())
-        .any(|instance| instance.rsplit_once('-').is_some_and(|(owner, _)| owner == application))
+        .any(|instance| {
+            instance
+                .rsplit_once('-')
+                .is_some_and(|(owner, _)| owner == application)
+        })
 }

@@ -36,14 +36,28 @@ impl Workflow for LiftHoldWorkflow {
             .remove(stage)
             .and_then(|it| it.held_by);
         let holder = holder.ok_or_else(|| {
-            rejected(format!("{stage} of {pipeline} has neither a paused rollout nor a hold"))
+            rejected(format!(
+                "{stage} of {pipeline} has neither a paused rollout nor a hold"
+            ))
         })?;
-        Ok(Admission::new(format!("resume automatic promotion to {stage}, which {holder} rolled back")))
+        Ok(Admission::new(format!(
+            "resume automatic promotion to {stage}, which {holder} rolled back"
+        )))
     }
 
-    async fn run(ctx: &mut Context, params: &LiftHold, (): (), _: &mut Operation) -> ApiResult<Progress> {
+    async fn run(
+        ctx: &mut Context,
+        params: &LiftHold,
+        (): (),
+        _: &mut Operation,
+    ) -> ApiResult<Progress> {
         let mut pipeline = ctx.app.require::<PipelineSpec>(&params.pipeline).await?;
-        pipeline.status.stages.entry(params.stage.clone()).or_default().held_by = None;
+        pipeline
+            .status
+            .stages
+            .entry(params.stage.clone())
+            .or_default()
+            .held_by = None;
         ctx.txn.save(&pipeline)?;
         Ok(Progress::Done)
     }

@@ -99,18 +99,35 @@ impl Records {
     pub(super) async fn load(app: &App, (release, stage): (&str, &str)) -> ApiResult<Self> {
         let release = app.require::<ReleaseSpec>(release).await?;
         let pipeline = app.require::<PipelineSpec>(&release.spec.pipeline).await?;
-        let stage = pipeline.spec.stage(stage).map_err(ApiError::invalid)?.0.clone();
-        let application = app.resources.get::<ApplicationSpec>(stage.application.as_str()).await?;
-        Ok(Self { pipeline, stage, release, application })
+        let stage = pipeline
+            .spec
+            .stage(stage)
+            .map_err(ApiError::invalid)?
+            .0
+            .clone();
+        let application = app
+            .resources
+            .get::<ApplicationSpec>(stage.application.as_str())
+            .await?;
+        Ok(Self {
+            pipeline,
+            stage,
+            release,
+            application,
+        })
     }
 
     pub(super) fn application(&self) -> ApiResult<&Application> {
-        self.application.as_ref().ok_or_else(|| rejected(format!("{} was deleted", self.stage.application)))
+        self.application
+            .as_ref()
+            .ok_or_else(|| rejected(format!("{} was deleted", self.stage.application)))
     }
 
     /// The application, unless it is missing or suspended.
     pub(super) fn active_application(&self) -> Option<&Application> {
-        self.application.as_ref().filter(|application| !application.spec.suspended)
+        self.application
+            .as_ref()
+            .filter(|application| !application.spec.suspended)
     }
 
     /// The release in the application's spec, unless it is suspended.
@@ -120,8 +137,10 @@ impl Records {
 
     /// How long an approval may take, if the rollout needs one.
     pub(super) async fn approval(&self, app: &App, mode: Mode) -> ApiResult<Option<Duration>> {
-        Ok((mode == Mode::Normal && is_production(app, self.stage.environment.as_deref()).await?)
-            .then_some(APPROVAL_TTL))
+        Ok(
+            (mode == Mode::Normal && is_production(app, self.stage.environment.as_deref()).await?)
+                .then_some(APPROVAL_TTL),
+        )
     }
 
     /// Checks the order of the stages and the freeze windows.
@@ -131,12 +150,18 @@ impl Records {
             return Err(rejected(format!("{stage} already runs {name}")));
         }
         if mode == Mode::Rollback {
-            let is_previous =
-                self.pipeline.status.stages.get(stage).is_some_and(|it| it.previous.as_deref() == Some(name));
+            let is_previous = self
+                .pipeline
+                .status
+                .stages
+                .get(stage)
+                .is_some_and(|it| it.previous.as_deref() == Some(name));
             return if is_previous {
                 Ok(())
             } else {
-                Err(rejected(format!("{name} is not the previous release of {stage}; promote it instead")))
+                Err(rejected(format!(
+                    "{name} is not the previous release of {stage}; promote it instead"
+                )))
             };
         }
         if let Some(previous) = self
@@ -157,7 +182,10 @@ impl Records {
         } else {
             Vec::new()
         };
-        match windows.iter().find(|window| window.spec.covers(self.pipeline.name(), Timestamp::now())) {
+        match windows
+            .iter()
+            .find(|window| window.spec.covers(self.pipeline.name(), Timestamp::now()))
+        {
             Some(it) => Err(rejected(format!(
                 "changes are frozen until {:.0} ({}); an operator can use --emergency",
                 it.spec.until, it.spec.reason
@@ -177,7 +205,12 @@ pub(super) struct Plan {
 impl Plan {
     pub(super) async fn new(
         app: &App,
-        Records { pipeline, stage, release, application }: &Records,
+        Records {
+            pipeline,
+            stage,
+            release,
+            application,
+        }: &Records,
     ) -> ApiResult<Self> {
         let metadata = artifacts::metadata(app, &release.spec).await?;
         let mut project = metadata.project().map_err(rejected)?;
@@ -201,10 +234,17 @@ impl Plan {
         } else {
             let port = free_port(&app.resources.list::<ApplicationSpec>().await?)
                 .ok_or_else(|| rejected("no port is free for another application"))?;
-            initial_spec(port, &app.cache().datacenters.keys().map(DcId::as_str).collect::<Vec<_>>())
+            initial_spec(
+                port,
+                &app.cache()
+                    .datacenters
+                    .keys()
+                    .map(DcId::as_str)
+                    .collect::<Vec<_>>(),
+            )
         };
-        let spec: ApplicationSpec =
-            decode("spec", &with_fields(base, &project.fields(&template))).map_err(|error| vec![error])?;
+        let spec: ApplicationSpec = decode("spec", &with_fields(base, &project.fields(&template)))
+            .map_err(|error| vec![error])?;
 
         let grants = Grants {
             stage,
@@ -212,15 +252,25 @@ impl Plan {
             is_release_trusted: release.spec.trusted,
             has_isolation: has_isolation(),
         };
-        grants.check(&spec, application.as_ref().map(|application| &application.spec))?;
+        grants.check(
+            &spec,
+            application.as_ref().map(|application| &application.spec),
+        )?;
 
         Ok(Self { metadata, spec })
     }
 
     /// Runs every check that precedes a rollout, and changes nothing. Also returns the findings that do not block it.
-    pub(super) async fn checked(app: &App, records: &Records, mode: Mode) -> ApiResult<(Self, Vec<Finding>)> {
+    pub(super) async fn checked(
+        app: &App,
+        records: &Records,
+        mode: Mode,
+    ) -> ApiResult<(Self, Vec<Finding>)> {
         records.check_admissible(app, mode).await?;
-        let (plan, name) = (Self::new(app, records).await?, records.stage.application.as_str());
+        let (plan, name) = (
+            Self::new(app, records).await?,
+            records.stage.application.as_str(),
+        );
         put(app, name, &plan.spec).await?;
         let stored = app
             .resources
@@ -228,7 +278,8 @@ impl Plan {
             .await?
             .map(|set| set.spec.migrations)
             .unwrap_or_default();
-        check_compatible(&plan.metadata.migrations().map_err(rejected)?, &stored).map_err(rejected)?;
+        check_compatible(&plan.metadata.migrations().map_err(rejected)?, &stored)
+            .map_err(rejected)?;
         if mode == Mode::Rollback {
             return Ok((plan, Vec::new()));
         }
@@ -236,41 +287,79 @@ impl Plan {
         let running = match records.running() {
             // A damaged release must not block its replacement.
             Some(running) => {
-                artifacts::metadata(app, &app.require::<ReleaseSpec>(running).await?.spec).await.ok()
+                artifacts::metadata(app, &app.require::<ReleaseSpec>(running).await?.spec)
+                    .await
+                    .ok()
             }
             None => None,
         };
         let options = SourceOptions {
             name: Some(records.pipeline.name().to_owned()),
-            zone: Some(team_and_zone(app, environment.as_deref().unwrap_or_default(), None).await?.1),
+            zone: Some(
+                team_and_zone(app, environment.as_deref().unwrap_or_default(), None)
+                    .await?
+                    .1,
+            ),
             environment,
             previous_openapi: running.and_then(|running| running.openapi()),
         };
-        let subjects =
-            subjects_of_resource(app, admission::new_object(name, plan.spec.clone()).to_document(), None)
-                .await?;
+        let subjects = subjects_of_resource(
+            app,
+            admission::new_object(name, plan.spec.clone()).to_document(),
+            None,
+        )
+        .await?;
         let findings = artifacts::check_standards(app, &plan.metadata, options, subjects).await?;
         Ok((plan, findings))
     }
 
     /// The differences from what runs, for the approver.
     pub(super) async fn describe(&self, app: &App, records: &Records) -> ApiResult<String> {
-        let (Records { stage, release, application, .. }, name) = (records, records.release.name());
-        let ReleaseSpec { provenance, tests, .. } = &release.spec;
-        let mut parts = vec![format!("roll {name} out to {} ({})", stage.name, stage.application)];
-        let running = app.resources.get::<ReleaseSpec>(records.running().unwrap_or("none")).await?;
+        let (
+            Records {
+                stage,
+                release,
+                application,
+                ..
+            },
+            name,
+        ) = (records, records.release.name());
+        let ReleaseSpec {
+            provenance, tests, ..
+        } = &release.spec;
+        let mut parts = vec![format!(
+            "roll {name} out to {} ({})",
+            stage.name, stage.application
+        )];
+        let running = app
+            .resources
+            .get::<ReleaseSpec>(records.running().unwrap_or("none"))
+            .await?;
         let before = running
             .map(|it| format!("{:.12} ({}) → ", it.spec.provenance.commit, it.name()))
             .unwrap_or_default();
-        parts.push(format!("commit {before}{:.12}, {} tests passed", provenance.commit, tests.passed));
-        let (old, new) = (json!(application.as_ref().map(|it| &it.spec)), json!(self.spec));
-        let fields: std::collections::BTreeSet<_> =
-            [&old, &new].into_iter().filter_map(Value::as_object).flat_map(|it| it.keys()).collect();
-        let changed = fields
+        parts.push(format!(
+            "commit {before}{:.12}, {} tests passed",
+            provenance.commit, tests.passed
+        ));
+        let (old, new) = (
+            json!(application.as_ref().map(|it| &it.spec)),
+            json!(self.spec),
+        );
+        let fields: std::collections::BTreeSet<_> = [&old, &new]
             .into_iter()
-            .filter(|field| application.is_some() && *field != "release" && old[field] != new[field]);
+            .filter_map(Value::as_object)
+            .flat_map(|it| it.keys())
+            .collect();
+        let changed = fields.into_iter().filter(|field| {
+            application.is_some() && *field != "release" && old[field] != new[field]
+        });
         parts.extend(changed.map(|field| {
-            format!("{field}: {:.120} → {:.120}", old[field].to_string(), new[field].to_string())
+            format!(
+                "{field}: {:.120} → {:.120}",
+                old[field].to_string(),
+                new[field].to_string()
+            )
         }));
         let stored = app
             .resources
@@ -292,7 +381,11 @@ impl Plan {
         {
             parts.push(format!(
                 "{} migration {}",
-                if migration.is_contract() { "contract" } else { "expand" },
+                if migration.is_contract() {
+                    "contract"
+                } else {
+                    "expand"
+                },
                 migration.version
             ));
         }

@@ -54,13 +54,25 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
 
     const STEPS: &'static [Step<RolloutStep>] = &[
         Step::new(RolloutStep::Queue, "queue").while_paused(),
-        Step::new(RolloutStep::Check, "check").timeout_s(300).while_paused(),
-        Step::new(RolloutStep::Expand, "expand").timeout_s(MIGRATION_TIMEOUT_S).while_paused(),
-        Step::new(RolloutStep::Start, "start").timeout_s(600).while_paused(),
-        Step::new(RolloutStep::Verify, "verify").timeout_s(120).while_paused(),
+        Step::new(RolloutStep::Check, "check")
+            .timeout_s(300)
+            .while_paused(),
+        Step::new(RolloutStep::Expand, "expand")
+            .timeout_s(MIGRATION_TIMEOUT_S)
+            .while_paused(),
+        Step::new(RolloutStep::Start, "start")
+            .timeout_s(600)
+            .while_paused(),
+        Step::new(RolloutStep::Verify, "verify")
+            .timeout_s(120)
+            .while_paused(),
         Step::new(RolloutStep::Analyze, "analyze").while_paused(),
-        Step::new(RolloutStep::Switch, "switch").timeout_s(120).while_paused(),
-        Step::new(RolloutStep::Finalize, "finalize").timeout_s(600).point_of_no_return(),
+        Step::new(RolloutStep::Switch, "switch")
+            .timeout_s(120)
+            .while_paused(),
+        Step::new(RolloutStep::Finalize, "finalize")
+            .timeout_s(600)
+            .point_of_no_return(),
         Step::new(RolloutStep::Contract, "contract").timeout_s(MIGRATION_TIMEOUT_S),
         Step::new(RolloutStep::Record, "record").timeout_s(120),
     ];
@@ -76,7 +88,10 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
                 && it.spec.is::<P>()
         };
         if let Some(other) = ctx.active.iter().find(is_same) {
-            return Err(rejected(format!("{} already rolls this release out", other.name())));
+            return Err(rejected(format!(
+                "{} already rolls this release out",
+                other.name()
+            )));
         }
         let (plan, findings) = Plan::checked(app, &records, P::MODE).await?;
         let mut summary = preamble + &plan.describe(app, &records).await?;
@@ -99,9 +114,13 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
             it.spec.target == operation.spec.target
                 && rollout_of(&it.spec).is_some_and(|it| it.stage == params.names().1)
         };
-        let ([older, newer], mut progress) =
-            (competitors(&ctx.app, operation, is_sibling), result_of::<RolloutProgress>(operation));
-        if let Some(newer) = newer.filter(|_| step < RolloutStep::Finalize && progress.migration.is_none()) {
+        let ([older, newer], mut progress) = (
+            competitors(&ctx.app, operation, is_sibling),
+            result_of::<RolloutProgress>(operation),
+        );
+        if let Some(newer) =
+            newer.filter(|_| step < RolloutStep::Finalize && progress.migration.is_none())
+        {
             return Err(rejected(format!("{SUPERSEDED} {}", newer.name())));
         }
         if let Some(older) = older.filter(|_| step == RolloutStep::Queue) {
@@ -142,7 +161,9 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
                 canary.traffic.cohorts.first() == Some(&canary::preview_cohort(&ctx.operation_uid))
             })
         };
-        let Some(application) = applications.into_iter().find(is_own) else { return Ok(()) };
+        let Some(application) = applications.into_iter().find(is_own) else {
+            return Ok(());
+        };
         if is_last_healthy_copy(&ctx.app, &application) {
             tokio::time::sleep(std::time::Duration::from_secs(1)).await;
             return Err(ApiError::new(
@@ -159,7 +180,11 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
 
 /// Whether customers use a ready canary while no stable instance is ready.
 fn is_last_healthy_copy(app: &App, application: &Application) -> bool {
-    let Some(canary) = application.status.canary.as_ref().filter(|it| it.is_ready && it.traffic.window > 0)
+    let Some(canary) = application
+        .status
+        .canary
+        .as_ref()
+        .filter(|it| it.is_ready && it.traffic.window > 0)
     else {
         return false;
     };
@@ -170,7 +195,8 @@ fn is_last_healthy_copy(app: &App, application: &Application) -> bool {
         .filter(|it| app.age_ms(it.at) <= app.timing().fresh_ms)
         .flat_map(|it| &it.report.instances);
     !instances.any(|(name, it)| {
-        name.rsplit_once('-').is_some_and(|(of, _)| of == application.name())
+        name.rsplit_once('-')
+            .is_some_and(|(of, _)| of == application.name())
             && it.ready
             && ![0, canary.revision].contains(&it.revision)
     })
@@ -187,29 +213,57 @@ async fn advance<P: RolloutRequest>(
     let mut records = Records::load(app, params.names()).await?;
     match step {
         RolloutStep::Queue if is_rollback => {
-            let holder = Some(operation.spec.requested_by.clone()).filter(|_| records.stage.automatic);
-            records.pipeline.status.stages.entry(records.stage.name).or_default().held_by = holder;
+            let holder =
+                Some(operation.spec.requested_by.clone()).filter(|_| records.stage.automatic);
+            records
+                .pipeline
+                .status
+                .stages
+                .entry(records.stage.name)
+                .or_default()
+                .held_by = holder;
             ctx.txn.save(&records.pipeline)?;
         }
         RolloutStep::Check => check(ctx, &records, P::MODE, progress, operation).await?,
         RolloutStep::Expand | RolloutStep::Contract if !is_rollback => {
-            return schema::migrate(ctx, &records, step == RolloutStep::Contract, progress, operation).await;
+            return schema::migrate(
+                ctx,
+                &records,
+                step == RolloutStep::Contract,
+                progress,
+                operation,
+            )
+            .await;
         }
-        RolloutStep::Start => return canary::start(ctx, &records, progress.is_first, operation).await,
+        RolloutStep::Start => {
+            return canary::start(ctx, &records, progress.is_first, operation).await;
+        }
         RolloutStep::Verify => return canary::probe(app, &records, operation).await,
         RolloutStep::Analyze if !progress.is_first && !is_rollback => {
             return canary::analyze(ctx, &records, P::MODE, progress, operation).await;
         }
         RolloutStep::Analyze if operation.status.paused => return Ok(wait(operation, "").await),
         RolloutStep::Switch if !progress.is_first => return switch(ctx, &records, operation).await,
-        RolloutStep::Finalize => return finalize(ctx, records, is_rollback, progress, operation).await,
+        RolloutStep::Finalize => {
+            return finalize(ctx, records, is_rollback, progress, operation).await;
+        }
         RolloutStep::Record => {
             operation.status.log(
                 "completed",
-                format!("{} is verified in {}", records.release.name(), records.stage.name),
+                format!(
+                    "{} is verified in {}",
+                    records.release.name(),
+                    records.stage.name
+                ),
                 Timestamp::now(),
             );
-            record(ctx, records.release, &records.stage.name, StageOutcome::Verified, operation)?;
+            record(
+                ctx,
+                records.release,
+                &records.stage.name,
+                StageOutcome::Verified,
+                operation,
+            )?;
         }
         _ => {}
     }
@@ -235,16 +289,35 @@ async fn check(
     match records.active_application() {
         None => ctx.txn = put(app, name, &plan.spec).await?,
         Some(it) if plan.spec.database && !it.spec.database => {
-            ctx.txn = put(app, name, &ApplicationSpec { database: true, ..it.spec.clone() }).await?;
+            ctx.txn = put(
+                app,
+                name,
+                &ApplicationSpec {
+                    database: true,
+                    ..it.spec.clone()
+                },
+            )
+            .await?;
         }
         Some(_) => {}
     }
     progress.owns_application = records.active_application().is_none();
-    progress.is_first =
-        records.active_application().is_none_or(|it| it.spec.template() == plan.spec.template());
-    (progress.application, progress.previous) =
-        (name.to_owned(), records.running().filter(|it| *it != records.release.name()).map(str::to_owned));
-    let ReleaseSpec { digest, provenance, tests, .. } = &records.release.spec;
+    progress.is_first = records
+        .active_application()
+        .is_none_or(|it| it.spec.template() == plan.spec.template());
+    (progress.application, progress.previous) = (
+        name.to_owned(),
+        records
+            .running()
+            .filter(|it| *it != records.release.name())
+            .map(str::to_owned),
+    );
+    let ReleaseSpec {
+        digest,
+        provenance,
+        tests,
+        ..
+    } = &records.release.spec;
     let verdict = |name: &str, detail: String| Verdict {
         name: name.to_owned(),
         holds: Some(true),
@@ -253,21 +326,39 @@ async fn check(
     };
     let mut rules = vec![verdict(
         "signature",
-        format!("{digest}, built from {} with {} passed tests", provenance.commit, tests.passed),
+        format!(
+            "{digest}, built from {} with {} passed tests",
+            provenance.commit, tests.passed
+        ),
     )];
     rules.extend((mode != Mode::Rollback).then(|| {
-        verdict("standards", format!("no enforced standard is violated; {} warnings", findings.len()))
+        verdict(
+            "standards",
+            format!(
+                "no enforced standard is violated; {} warnings",
+                findings.len()
+            ),
+        )
     }));
     operation.status.log(
         "checked",
         format!("{} has a valid signature: {digest}", records.release.name()),
         Timestamp::now(),
     );
-    operation.status.events.last_mut().into_iter().for_each(|event| event.rules.clone_from(&rules));
+    operation
+        .status
+        .events
+        .last_mut()
+        .into_iter()
+        .for_each(|event| event.rules.clone_from(&rules));
     Ok(())
 }
 
-async fn switch(ctx: &mut Context, records: &Records, operation: &mut Operation) -> ApiResult<Progress> {
+async fn switch(
+    ctx: &mut Context,
+    records: &Records,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
     let application = records.application()?;
     let current = canary::canary_of(application, records.release.name())
         .ok_or_else(|| rejected("the canary was removed"))?;
@@ -278,7 +369,11 @@ async fn switch(ctx: &mut Context, records: &Records, operation: &mut Operation)
         canary::route(
             ctx,
             application,
-            CanaryTraffic { percent: 100, window: current.traffic.window.max(1), ..current.traffic.clone() },
+            CanaryTraffic {
+                percent: 100,
+                window: current.traffic.window.max(1),
+                ..current.traffic.clone()
+            },
         )?;
         operation.status.log(
             "switching",
@@ -308,8 +403,11 @@ async fn finalize(
     progress: &RolloutProgress,
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
-    let (mut application, now, stage) =
-        (records.application()?.clone(), Timestamp::now(), records.stage.name.clone());
+    let (mut application, now, stage) = (
+        records.application()?.clone(),
+        Timestamp::now(),
+        records.stage.name.clone(),
+    );
     let failure = canary::failure(&application);
     if failure.is_none() && !canary::is_updated(&application) {
         return Ok(wait(operation, "").await);
@@ -329,12 +427,25 @@ async fn finalize(
             application
                 .status
                 .data_centers
-                .extend(serving.map(|serving| (dc.clone(), DataCenterInstances { serving, idle: None })));
+                .extend(serving.map(|serving| {
+                    (
+                        dc.clone(),
+                        DataCenterInstances {
+                            serving,
+                            idle: None,
+                        },
+                    )
+                }));
         }
     }
     canary::remove(ctx, application)?;
     let (is_last, status) = (
-        records.pipeline.spec.stages.last().is_some_and(|last| last.name == stage),
+        records
+            .pipeline
+            .spec
+            .stages
+            .last()
+            .is_some_and(|last| last.name == stage),
         &mut records.pipeline.status,
     );
     let state = status.stages.entry(stage.clone()).or_default();
@@ -352,17 +463,22 @@ async fn finalize(
         if let Some(it) = faulty {
             it.recovery_s = Some(now.duration_since(it.at).as_secs());
         }
-        replaced
-            .into_iter()
-            .try_for_each(|replaced| record(ctx, replaced, &stage, StageOutcome::RolledBack, operation))?;
+        replaced.into_iter().try_for_each(|replaced| {
+            record(ctx, replaced, &stage, StageOutcome::RolledBack, operation)
+        })?;
     } else {
         state.previous = replaced
             .filter(|it| it.status.is_verified(&stage))
             .map(|it| it.metadata.name)
             .or(state.previous.take());
-        state.held_by.take_if(|_| operation.spec.requested_by != "controller");
-        let lead_time_s =
-            Some(now.duration_since(records.release.spec.provenance.committed_at).as_secs().max(0));
+        state
+            .held_by
+            .take_if(|_| operation.spec.requested_by != "controller");
+        let lead_time_s = Some(
+            now.duration_since(records.release.spec.provenance.committed_at)
+                .as_secs()
+                .max(0),
+        );
         let at = progress.steps.first().map_or(now, |step| step.started_at);
         status.deployments.extend(is_last.then(|| Deployment {
             release: records.release.metadata.name.clone(),
@@ -370,7 +486,9 @@ async fn finalize(
             lead_time_s,
             recovery_s: None,
         }));
-        status.deployments.drain(..status.deployments.len().saturating_sub(DEPLOYMENTS_MAX));
+        status
+            .deployments
+            .drain(..status.deployments.len().saturating_sub(DEPLOYMENTS_MAX));
     }
     ctx.txn.save(&records.pipeline)?;
     if let Some(reason) = failure {
@@ -381,7 +499,11 @@ async fn finalize(
         );
         return Ok(Progress::Waiting);
     }
-    operation.status.log("final", format!("only {} runs in {stage}", records.release.name()), now);
+    operation.status.log(
+        "final",
+        format!("only {} runs in {stage}", records.release.name()),
+        now,
+    );
     Ok(Progress::Done)
 }
 
@@ -394,7 +516,11 @@ fn record(
 ) -> ApiResult<()> {
     release.status.stages.insert(
         stage.to_owned(),
-        StageRecord { outcome, operation: Some(operation.name().to_owned()), at: Timestamp::now() },
+        StageRecord {
+            outcome,
+            operation: Some(operation.name().to_owned()),
+            at: Timestamp::now(),
+        },
     );
     Ok(ctx.txn.save(&release)?)
 }

@@ -55,10 +55,16 @@ impl Workflow for RunWorkflow {
                 "params.commit: a run always builds the head of the pipeline's branch",
             ));
         }
-        let repository =
-            source::repository(&ctx.app, &ctx.app.require::<PipelineSpec>(&params.pipeline).await?).await?;
+        let repository = source::repository(
+            &ctx.app,
+            &ctx.app.require::<PipelineSpec>(&params.pipeline).await?,
+        )
+        .await?;
         source::check_queue(&ctx.app, &params.pipeline)?;
-        Ok(Admission::new(format!("build the head of {}", repository.source.branch)))
+        Ok(Admission::new(format!(
+            "build the head of {}",
+            repository.source.branch
+        )))
     }
 
     async fn run(
@@ -92,8 +98,14 @@ impl Workflow for RunWorkflow {
                     format!("{} builds {}", progress.host, progress.commit),
                     Timestamp::now(),
                 );
-                source::report_status(app, &params.pipeline, &progress.commit, "pending", operation.name())
-                    .await;
+                source::report_status(
+                    app,
+                    &params.pipeline,
+                    &progress.commit,
+                    "pending",
+                    operation.name(),
+                )
+                .await;
                 Progress::Done
             }
             RunStep::Start => match source::call(
@@ -109,24 +121,46 @@ impl Workflow for RunWorkflow {
                 Ok(false) => wait(operation, format!("{host} is busy with other runs")).await,
                 Err(cause) => return unreachable(operation, &host, &cause).await,
             },
-            RunStep::Build => match source::call::<BuildProgress>(app, &host, Method::GET, &path, None).await
-            {
-                Ok(reported) => {
-                    for started in reported.steps.iter().skip(progress.steps.len()) {
-                        operation.status.log("step", &started.name, Timestamp::now());
+            RunStep::Build => {
+                match source::call::<BuildProgress>(app, &host, Method::GET, &path, None).await {
+                    Ok(reported) => {
+                        for started in reported.steps.iter().skip(progress.steps.len()) {
+                            operation
+                                .status
+                                .log("step", &started.name, Timestamp::now());
+                        }
+                        if operation
+                            .status
+                            .events
+                            .last()
+                            .is_some_and(|last| last.name == "waiting")
+                        {
+                            operation.status.log(
+                                "resumed",
+                                format!("{host} responds again"),
+                                Timestamp::now(),
+                            );
+                        }
+                        progress = BuildProgress {
+                            host,
+                            commit,
+                            ..reported
+                        };
+                        operation.status.abort.clone_from(&progress.error);
+                        if progress.is_packaged {
+                            Progress::Done
+                        } else {
+                            wait(operation, "").await
+                        }
                     }
-                    if operation.status.events.last().is_some_and(|last| last.name == "waiting") {
-                        operation.status.log("resumed", format!("{host} responds again"), Timestamp::now());
-                    }
-                    progress = BuildProgress { host, commit, ..reported };
-                    operation.status.abort.clone_from(&progress.error);
-                    if progress.is_packaged { Progress::Done } else { wait(operation, "").await }
+                    Err(cause) => return unreachable(operation, &host, &cause).await,
                 }
-                Err(cause) => return unreachable(operation, &host, &cause).await,
-            },
+            }
             RunStep::Release => {
                 let package =
-                    match source::send(app, &host, Method::GET, &format!("{path}/package"), None).await {
+                    match source::send(app, &host, Method::GET, &format!("{path}/package"), None)
+                        .await
+                    {
                         Ok(response) => artifacts::receive(app, response.bytes_stream()).await?,
                         Err(cause) => return unreachable(operation, &host, &cause).await,
                     };
@@ -140,7 +174,9 @@ impl Workflow for RunWorkflow {
                 .await?;
                 let digest = release.digest.clone();
                 let (name, txn) = artifacts::number(app, release).await?;
-                operation.status.log("released", format!("{name} is {digest}"), Timestamp::now());
+                operation
+                    .status
+                    .log("released", format!("{name} is {digest}"), Timestamp::now());
                 (ctx.txn, progress.release) = (txn, Some(name));
                 Progress::Done
             }
@@ -151,10 +187,16 @@ impl Workflow for RunWorkflow {
 }
 
 async fn request(app: &App, mut pipeline: Pipeline, commit: String) -> ApiResult<BuildRequest> {
-    let (repository, mut secrets) =
-        (source::repository(app, &pipeline).await?, source::secrets(app, pipeline.name()).await?);
+    let (repository, mut secrets) = (
+        source::repository(app, &pipeline).await?,
+        source::secrets(app, pipeline.name()).await?,
+    );
     secrets.retain(|name, _| ![GIT_TOKEN, WEBHOOK_SECRET].contains(&name.as_str()));
-    let environment = pipeline.spec.stages.pop().and_then(|stage| stage.environment);
+    let environment = pipeline
+        .spec
+        .stages
+        .pop()
+        .and_then(|stage| stage.environment);
     Ok(BuildRequest {
         repository,
         commit,

@@ -33,14 +33,27 @@ pub(super) async fn migrate(
     if let Some(name) = progress.migration.clone() {
         let child = app.require::<OperationSpec>(&name).await?.status;
         if child.state == OperationState::Failed {
-            let cause = child.events.iter().find(|event| event.name == "error").or(child.events.last());
-            return Err(rejected(format!("{name} failed: {}", cause.map_or("", |event| &event.reason))));
+            let cause = child
+                .events
+                .iter()
+                .find(|event| event.name == "error")
+                .or(child.events.last());
+            return Err(rejected(format!(
+                "{name} failed: {}",
+                cause.map_or("", |event| &event.reason)
+            )));
         }
         progress.migration.take_if(|_| child.state.is_finished());
-        return Ok(if child.state.is_finished() { Progress::Done } else { wait(operation, "").await });
+        return Ok(if child.state.is_finished() {
+            Progress::Done
+        } else {
+            wait(operation, "").await
+        });
     }
-    let mut migrations =
-        artifacts::metadata(app, &records.release.spec).await?.migrations().map_err(rejected)?;
+    let mut migrations = artifacts::metadata(app, &records.release.spec)
+        .await?
+        .migrations()
+        .map_err(rejected)?;
     if migrations.is_empty() {
         return Ok(Progress::Done);
     }
@@ -60,7 +73,10 @@ pub(super) async fn migrate(
         return Ok(wait(operation, "creating the database").await);
     }
     let mut applied = i32::MAX;
-    for state in dujiang_databases::schema_states(app, id.as_str()).await.into_values() {
+    for state in dujiang_databases::schema_states(app, id.as_str())
+        .await
+        .into_values()
+    {
         match state {
             Ok(state) => applied = applied.min(state.applied.keys().last().copied().unwrap_or(0)),
             Err(cause) => return Ok(wait(operation, cause).await),
@@ -70,9 +86,13 @@ pub(super) async fn migrate(
         migrations.truncate(expand_count(&migrations, applied).map_err(rejected)?);
     }
     let stored = app.resources.get::<MigrationSetSpec>(id.as_str()).await?;
-    let Some(last) = migrations.last().map(|it| it.version) else { return Ok(Progress::Done) };
+    let Some(last) = migrations.last().map(|it| it.version) else {
+        return Ok(Progress::Done);
+    };
     // An older release adds nothing, and admission rejects an edited or replaced migration.
-    let is_known = stored.as_ref().is_some_and(|set| set.spec.migrations.starts_with(&migrations));
+    let is_known = stored
+        .as_ref()
+        .is_some_and(|set| set.spec.migrations.starts_with(&migrations));
     if is_known && last <= applied {
         return Ok(Progress::Done);
     }

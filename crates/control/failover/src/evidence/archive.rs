@@ -44,7 +44,10 @@ pub(super) async fn append(app: &App, mut report: Report) -> ApiResult<Envelope>
     let signing = signing(app);
     report.platform.clone_from(&signing.platform);
     report.versions.extend(app.observed().versions());
-    report.versions.insert("dujiang@control".to_owned(), env!("CARGO_PKG_VERSION").to_owned());
+    report.versions.insert(
+        "dujiang@control".to_owned(),
+        env!("CARGO_PKG_VERSION").to_owned(),
+    );
     let key = format!("{PREFIX}{}", report.id);
     for _ in 0..ATTEMPTS {
         let head = app.store().get(HEAD_KEY).await?;
@@ -59,7 +62,12 @@ pub(super) async fn append(app: &App, mut report: Report) -> ApiResult<Envelope>
             .check(HEAD_KEY, head.map_or(Revision(0), |head| head.revision))
             .put(&key, json!(envelope).to_string())
             .put(HEAD_KEY, json!(link).to_string());
-        match app.store().transact(txn).await.map_err(|error| ApiError::of_write(&error))? {
+        match app
+            .store()
+            .transact(txn)
+            .await
+            .map_err(|error| ApiError::of_write(&error))?
+        {
             TxnOutcome::Committed(_) => {
                 if (report.kind, report.outcome) == (Kind::Drill, Outcome::Failed) {
                     app.metrics.drill_failed.set(report.created_at.as_second());
@@ -75,24 +83,36 @@ pub(super) async fn append(app: &App, mut report: Report) -> ApiResult<Envelope>
             TxnOutcome::Conflict { .. } => {}
         }
     }
-    Err(ApiError::new(Code::RevisionConflict, "too many concurrent reports; retry"))
+    Err(ApiError::new(
+        Code::RevisionConflict,
+        "too many concurrent reports; retry",
+    ))
 }
 
 /// All reports, by id.
 pub(super) async fn list(app: &App) -> ApiResult<BTreeMap<String, Envelope>> {
     let entries = app.store().list(PREFIX).await?.entries;
-    entries.iter().map(|entry| Ok((entry.key[PREFIX.len()..].to_owned(), decode(entry)?))).collect()
+    entries
+        .iter()
+        .map(|entry| Ok((entry.key[PREFIX.len()..].to_owned(), decode(entry)?)))
+        .collect()
 }
 
 pub(super) async fn get(app: &App, id: &str) -> ApiResult<Option<Envelope>> {
     if dujiang_api::OperationId::new(id).is_err() {
         return Ok(None);
     }
-    app.store().get(&format!("{PREFIX}{id}")).await?.as_ref().map(decode).transpose()
+    app.store()
+        .get(&format!("{PREFIX}{id}"))
+        .await?
+        .as_ref()
+        .map(decode)
+        .transpose()
 }
 
 fn decode<T: DeserializeOwned>(entry: &Entry) -> ApiResult<T> {
-    serde_json::from_slice(&entry.value).map_err(|error| internal(format!("{}: {error}", entry.key)))
+    serde_json::from_slice(&entry.value)
+        .map_err(|error| internal(format!("{}: {error}", entry.key)))
 }
 
 /// Enforces the retention limit until the server stops.

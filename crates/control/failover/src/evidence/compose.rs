@@ -8,7 +8,9 @@ use dujiang_api::operation::{
 use dujiang_api::report::CutoverStats;
 use dujiang_api::{DcId, Epoch, HostId};
 use dujiang_apiserver::transitions::Transition;
-use dujiang_evidence::{FORMAT, Kind, Layer, Outcome, Report, Requests, TimelineEvent, UnitReport, Verdict};
+use dujiang_evidence::{
+    FORMAT, Kind, Layer, Outcome, Report, Requests, TimelineEvent, UnitReport, Verdict,
+};
 use dujiang_unit::safety::Rule;
 use jiff::{SignedDuration, Timestamp};
 
@@ -35,11 +37,20 @@ pub(crate) fn report(operation: &Operation, observed: Observations, now: Timesta
     } else if let Some(Failover { unit, from }) = spec.parse() {
         (Kind::Failover, format!("failover of {unit} from {from}"))
     } else if let Some(ForcePromote { unit, to }) = spec.parse() {
-        (Kind::Failover, format!("promotion of {unit} in {to} without proof"))
+        (
+            Kind::Failover,
+            format!("promotion of {unit} in {to} without proof"),
+        )
     } else if let Some(SuspendSync { unit }) = spec.parse() {
-        (Kind::Failover, format!("suspension of synchronous replication for {unit}"))
+        (
+            Kind::Failover,
+            format!("suspension of synchronous replication for {unit}"),
+        )
     } else {
-        (Kind::Operation, format!("{} of {}", spec.kind, spec.target.name))
+        (
+            Kind::Operation,
+            format!("{} of {}", spec.kind, spec.target.name),
+        )
     };
     // An outage starts at the home's last report, not at its detection.
     let started_at = observed.last_home_report.map_or(first, |at| at.min(first));
@@ -47,7 +58,9 @@ pub(crate) fn report(operation: &Operation, observed: Observations, now: Timesta
         OperationState::Succeeded => Outcome::Succeeded,
         _ => Outcome::Failed,
     };
-    let conclusion = events.last().map_or_else(String::new, |event| event.reason.clone());
+    let conclusion = events
+        .last()
+        .map_or_else(String::new, |event| event.reason.clone());
     let has_event = |name: &str| events.iter().any(|event| event.name == name);
     let rules = rules(kind, events);
     let mut remarks = remarks(kind, outcome, has_event("forced"), &rules, &observed);
@@ -67,8 +80,15 @@ pub(crate) fn report(operation: &Operation, observed: Observations, now: Timesta
         ended_at,
         created_at: now,
         requested_by: operation.spec.requested_by.clone(),
-        approved_by: operation.status.approval.iter().filter_map(|approval| approval.by.clone()).collect(),
-        units: unit_report(operation, kind, started_at, observed).into_iter().collect(),
+        approved_by: operation
+            .status
+            .approval
+            .iter()
+            .filter_map(|approval| approval.by.clone())
+            .collect(),
+        units: unit_report(operation, kind, started_at, observed)
+            .into_iter()
+            .collect(),
         rules,
         measurements: Vec::new(),
         load: None,
@@ -89,12 +109,20 @@ fn remarks(
 ) -> Vec<String> {
     let mut remarks = Vec::new();
     if forced {
-        remarks
-            .push("The promotion was forced without proof: acknowledged commits may be missing.".to_owned());
+        remarks.push(
+            "The promotion was forced without proof: acknowledged commits may be missing."
+                .to_owned(),
+        );
     }
     if let Some(rule) = rules.iter().find(|rule| rule.unknown) {
-        remarks.push(format!("It is unknown whether acknowledged commits were lost: {}.", rule.detail));
-    } else if outcome == Outcome::Succeeded && !forced && matches!(kind, Kind::Move | Kind::Failover) {
+        remarks.push(format!(
+            "It is unknown whether acknowledged commits were lost: {}.",
+            rule.detail
+        ));
+    } else if outcome == Outcome::Succeeded
+        && !forced
+        && matches!(kind, Kind::Move | Kind::Failover)
+    {
         let remark = "Zero data loss follows from the safety rules above; only drills verify it against client journals.";
         remarks.push(remark.to_owned());
     }
@@ -102,8 +130,7 @@ fn remarks(
         remarks.push("No gateway reported cutover statistics.".to_owned());
     }
     if kind == Kind::Failover && observed.last_home_report.is_none() {
-        let remark =
-            "The home reported until the failover started, or the time of its last report is unknown.";
+        let remark = "The home reported until the failover started, or the time of its last report is unknown.";
         remarks.push(remark.to_owned());
     }
     remarks
@@ -115,20 +142,36 @@ fn rules(kind: Kind, events: &[OperationEvent]) -> Vec<Verdict> {
         return Vec::new();
     }
     let before: &[Rule] = match kind {
-        Kind::Move => {
-            &[Rule::TargetReady, Rule::OneOperation, Rule::MovesAtOnce, Rule::ServingMinimum, Rule::Capacity]
-        }
+        Kind::Move => &[
+            Rule::TargetReady,
+            Rule::OneOperation,
+            Rule::MovesAtOnce,
+            Rule::ServingMinimum,
+            Rule::Capacity,
+        ],
         Kind::Failover => &[Rule::Flapping, Rule::Capacity],
         Kind::Drill | Kind::Reconciliation | Kind::Operation => {
-            return events.iter().flat_map(|event| event.rules.clone()).collect();
+            return events
+                .iter()
+                .flat_map(|event| event.rules.clone())
+                .collect();
         }
     };
     let last_verdict = |rule: &Rule| {
         let name = rule.to_string();
-        let last = events.iter().rev().flat_map(|event| &event.rules).find(|verdict| verdict.name == name);
-        last.cloned().unwrap_or_else(|| rule.not_evaluated("no decision required it"))
+        let last = events
+            .iter()
+            .rev()
+            .flat_map(|event| &event.rules)
+            .find(|verdict| verdict.name == name);
+        last.cloned()
+            .unwrap_or_else(|| rule.not_evaluated("no decision required it"))
     };
-    before.iter().chain(&[Rule::OneHome, Rule::NothingLost]).map(last_verdict).collect()
+    before
+        .iter()
+        .chain(&[Rule::OneHome, Rule::NothingLost])
+        .map(last_verdict)
+        .collect()
 }
 
 fn unit_report(
@@ -140,9 +183,17 @@ fn unit_report(
     let unit = operation.spec.unit()?;
     let events = &operation.status.events;
     let epoch = events.last().map(|event| event.epoch);
-    let mut timeline: Vec<TimelineEvent> = events.iter().map(|event| control_entry(event, kind)).collect();
+    let mut timeline: Vec<TimelineEvent> = events
+        .iter()
+        .map(|event| control_entry(event, kind))
+        .collect();
     if let Some(reported_at) = observed.last_home_report.filter(|_| kind == Kind::Failover) {
-        timeline.push(entry(reported_at, Layer::Control, "last report", "the home's last report".to_owned()));
+        timeline.push(entry(
+            reported_at,
+            Layer::Control,
+            "last report",
+            "the home's last report".to_owned(),
+        ));
     }
     timeline.extend(database_entries(events, &observed, epoch));
     for (dc, stats) in &observed.cutovers {
@@ -150,7 +201,11 @@ fn unit_report(
             at.map(|at| entry(at, layer, name, format!("gateway {dc}")))
         };
         timeline.extend(at(stats.routed_at, Layer::Access, "published"));
-        timeline.extend(at(stats.first_success_at, Layer::Application, "first success"));
+        timeline.extend(at(
+            stats.first_success_at,
+            Layer::Application,
+            "first success",
+        ));
     }
     timeline.sort_by_key(|entry| entry.at);
     for entry in &mut timeline {
@@ -183,13 +238,20 @@ fn database_entries(
     observed: &Observations,
     epoch: Option<Epoch>,
 ) -> Vec<TimelineEvent> {
-    let Some((first, last)) = events.first().zip(events.last()) else { return Vec::new() };
-    let within =
-        |at: Timestamp| observed.last_home_report.unwrap_or(first.at).min(first.at) <= at && at <= last.at;
+    let Some((first, last)) = events.first().zip(events.last()) else {
+        return Vec::new();
+    };
+    let within = |at: Timestamp| {
+        observed.last_home_report.unwrap_or(first.at).min(first.at) <= at && at <= last.at
+    };
     let mut timeline = Vec::new();
     let mut fenced = false;
-    for Transition { at, dc, state, epoch: of } in
-        observed.transitions.iter().filter(|entry| within(entry.at))
+    for Transition {
+        at,
+        dc,
+        state,
+        epoch: of,
+    } in observed.transitions.iter().filter(|entry| within(entry.at))
     {
         let ends = matches!(state.as_str(), "sealed" | "stopped" | "detached");
         let name = if ends && Some(dc) == observed.from.as_ref() && !fenced {
@@ -200,10 +262,19 @@ fn database_entries(
         } else {
             state
         };
-        let epoch = of.map(|epoch| format!(" under epoch {epoch}")).unwrap_or_default();
-        timeline.push(entry(*at, Layer::Data, name, format!("{dc}: {state}{epoch}")));
+        let epoch = of
+            .map(|epoch| format!(" under epoch {epoch}"))
+            .unwrap_or_default();
+        timeline.push(entry(
+            *at,
+            Layer::Data,
+            name,
+            format!("{dc}: {state}{epoch}"),
+        ));
     }
-    let decided = events.iter().find(|event| event.name.starts_with("promoting"));
+    let decided = events
+        .iter()
+        .find(|event| event.name.starts_with("promoting"));
     if let Some(decided) = decided.filter(|_| !fenced) {
         let detail = "the old home's lease had expired by then at the latest".to_owned();
         timeline.push(entry(decided.at, Layer::Data, "fenced", detail));
@@ -214,24 +285,37 @@ fn database_entries(
 /// Recovery time per layer. A move counts from the start of its hold.
 fn recovery(kind: Kind, started_at: Timestamp, timeline: &[TimelineEvent]) -> BTreeMap<Layer, f64> {
     let since = match kind {
-        Kind::Move => timeline.iter().find(|m| m.name.starts_with("holding")).map(|m| m.at),
+        Kind::Move => timeline
+            .iter()
+            .find(|m| m.name.starts_with("holding"))
+            .map(|m| m.at),
         _ => Some(started_at),
     };
-    let Some(since) = since else { return BTreeMap::new() };
+    let Some(since) = since else {
+        return BTreeMap::new();
+    };
     let ends = [
         (Layer::Control, "decided"),
         (Layer::Data, "promoted"),
         (Layer::Access, "published"),
         (Layer::Application, "first success"),
     ];
-    let first = |layer, name| timeline.iter().find(|m: &&TimelineEvent| m.layer == layer && m.name == name);
-    let ends = ends.into_iter().filter_map(|(layer, name)| Some((layer, first(layer, name)?.at)));
-    ends.map(|(layer, at)| (layer, ms_between(since, at))).collect()
+    let first = |layer, name| {
+        timeline
+            .iter()
+            .find(|m: &&TimelineEvent| m.layer == layer && m.name == name)
+    };
+    let ends = ends
+        .into_iter()
+        .filter_map(|(layer, name)| Some((layer, first(layer, name)?.at)));
+    ends.map(|(layer, at)| (layer, ms_between(since, at)))
+        .collect()
 }
 
 fn requests(cutovers: &BTreeMap<HostId, CutoverStats>) -> Option<Requests> {
     #[expect(clippy::cast_precision_loss, reason = "holds last seconds")]
-    let longest_hold_ms = cutovers.values().map(|stats| stats.longest_hold_us).max()? as f64 / 1000.0;
+    let longest_hold_ms =
+        cutovers.values().map(|stats| stats.longest_hold_us).max()? as f64 / 1000.0;
     Some(Requests {
         held: cutovers.values().map(|stats| stats.held).sum(),
         longest_hold_ms,
@@ -241,7 +325,13 @@ fn requests(cutovers: &BTreeMap<HostId, CutoverStats>) -> Option<Requests> {
 }
 
 fn entry(at: Timestamp, layer: Layer, name: &str, detail: String) -> TimelineEvent {
-    TimelineEvent { at, after_ms: 0.0, layer, name: name.to_owned(), detail }
+    TimelineEvent {
+        at,
+        after_ms: 0.0,
+        layer,
+        name: name.to_owned(),
+        detail,
+    }
 }
 
 /// The interval in milliseconds, rounded to the microsecond.
@@ -281,7 +371,10 @@ mod tests {
         Operation::new("op-1", OperationSpec::new(params).by("zhang"), status)
     }
 
-    fn observed(timeline: &[(i64, &str, &str, Option<u64>)], cutovers: &[(&str, i64, i64)]) -> Observations {
+    fn observed(
+        timeline: &[(i64, &str, &str, Option<u64>)],
+        cutovers: &[(&str, i64, i64)],
+    ) -> Observations {
         let observed = |&(ms, dc_, state, epoch): &(i64, &str, &str, Option<u64>)| Transition {
             at: at(ms),
             dc: dc(dc_),
@@ -309,13 +402,24 @@ mod tests {
     }
 
     fn sequence(report: &Report) -> Vec<(f64, Layer, &str)> {
-        report.units[0].timeline.iter().map(|m| (m.after_ms, m.layer, m.name.as_str())).collect()
+        report.units[0]
+            .timeline
+            .iter()
+            .map(|m| (m.after_ms, m.layer, m.name.as_str()))
+            .collect()
     }
 
     #[test]
     fn failover_counts_from_last_report() {
-        let params = Failover { unit: UnitId::new("unit-1").unwrap(), from: dc("a") };
-        let events = [("electing", 2_600, 2), ("promoting (from a)", 2_700, 2), ("serving", 2_900, 2)];
+        let params = Failover {
+            unit: UnitId::new("unit-1").unwrap(),
+            from: dc("a"),
+        };
+        let events = [
+            ("electing", 2_600, 2),
+            ("promoting (from a)", 2_700, 2),
+            ("serving", 2_900, 2),
+        ];
         let mut observed = observed(
             &[
                 (-900, "b", "following", Some(1)),
@@ -342,20 +446,35 @@ mod tests {
         ];
         assert_eq!(sequence(&report), expected);
         let unit_report = &report.units[0];
-        let recovery: Vec<_> = unit_report.recovery_ms.iter().map(|(layer, ms)| (*layer, *ms)).collect();
+        let recovery: Vec<_> = unit_report
+            .recovery_ms
+            .iter()
+            .map(|(layer, ms)| (*layer, *ms))
+            .collect();
         assert_eq!(
             recovery,
-            [(Control, 2_700.0), (Data, 2_850.0), (Access, 2_910.0), (Application, 2_930.0)]
+            [
+                (Control, 2_700.0),
+                (Data, 2_850.0),
+                (Access, 2_910.0),
+                (Application, 2_930.0)
+            ]
         );
         let requests = unit_report.requests.unwrap();
-        assert_eq!((requests.held, requests.failed, requests.gateways), (6, 2, 2));
+        assert_eq!(
+            (requests.held, requests.failed, requests.gateways),
+            (6, 2, 2)
+        );
         assert!((requests.longest_hold_ms - 250.0).abs() < 1e-9);
         assert_eq!(report.remarks.len(), 1, "{:?}", report.remarks);
     }
 
     #[test]
     fn move_counts_from_hold() {
-        let params = Move { unit: UnitId::new("unit-1").unwrap(), to: dc("b") };
+        let params = Move {
+            unit: UnitId::new("unit-1").unwrap(),
+            to: dc("b"),
+        };
         let events = [
             ("requested", 0, 1),
             ("holding for b", 50, 1),
@@ -363,26 +482,41 @@ mod tests {
             ("promoting (from a)", 200, 2),
             ("serving", 300, 2),
         ];
-        let observed =
-            observed(&[(150, "a", "sealed", None), (290, "b", "primary", Some(2))], &[("b", 310, 312)]);
+        let observed = observed(
+            &[(150, "a", "sealed", None), (290, "b", "primary", Some(2))],
+            &[("b", 310, 312)],
+        );
         let report = report(&operation(&params, &events), observed, at(5_000));
         assert!(sequence(&report).contains(&(150.0, Layer::Data, "fenced")));
         assert!((report.units[0].recovery_ms[&Layer::Application] - 262.0).abs() < 1e-9);
-        assert_eq!((report.kind, report.outcome), (Kind::Move, Outcome::Succeeded));
+        assert_eq!(
+            (report.kind, report.outcome),
+            (Kind::Move, Outcome::Succeeded)
+        );
     }
 
     #[test]
     fn reports_last_verdict_per_rule() {
-        let params = ForcePromote { unit: UnitId::new("unit-1").unwrap(), to: dc("b") };
-        let events = [("requested", 0, 1), ("forced", 10, 1), ("promoting (from a)", 20, 2)];
+        let params = ForcePromote {
+            unit: UnitId::new("unit-1").unwrap(),
+            to: dc("b"),
+        };
+        let events = [
+            ("requested", 0, 1),
+            ("forced", 10, 1),
+            ("promoting (from a)", 20, 2),
+        ];
         let mut operation = operation(&params, &events);
-        let verdicts = |operation: &Operation| report(operation, Observations::default(), at(9_000)).rules;
+        let verdicts =
+            |operation: &Operation| report(operation, Observations::default(), at(9_000)).rules;
         assert!(verdicts(&operation).is_empty(), "no verdicts were recorded");
         let events = &mut operation.status.events;
         events[0].rules = vec![Rule::NothingLost.rejects("3 bytes may be missing")];
         events[1].rules = vec![Rule::NothingLost.rejects("5 bytes may be missing")];
-        events[2].rules =
-            vec![Rule::OneHome.allows("its lease has run out"), Rule::Capacity.not_evaluated("ordered")];
+        events[2].rules = vec![
+            Rule::OneHome.allows("its lease has run out"),
+            Rule::Capacity.not_evaluated("ordered"),
+        ];
         let expected = [
             Rule::Flapping.not_evaluated("no decision required it"),
             Rule::Capacity.not_evaluated("ordered"),
@@ -394,10 +528,21 @@ mod tests {
 
     #[test]
     fn remarks_on_missing_observations() {
-        let params = Failover { unit: UnitId::new("unit-1").unwrap(), from: dc("a") };
-        let events =
-            [("electing", 0, 2), ("forced", 10, 2), ("promoting (from a)", 20, 2), ("serving", 30, 2)];
-        let report = report(&operation(&params, &events), Observations::default(), at(9_000));
+        let params = Failover {
+            unit: UnitId::new("unit-1").unwrap(),
+            from: dc("a"),
+        };
+        let events = [
+            ("electing", 0, 2),
+            ("forced", 10, 2),
+            ("promoting (from a)", 20, 2),
+            ("serving", 30, 2),
+        ];
+        let report = report(
+            &operation(&params, &events),
+            Observations::default(),
+            at(9_000),
+        );
         assert_eq!(report.remarks.len(), 3, "{:?}", report.remarks);
         assert_eq!(report.units[0].requests, None);
     }

@@ -30,12 +30,30 @@ async fn list_evidence(State(app): State<App>) -> ApiResult<Json<EvidenceList>> 
     let mut items = Vec::new();
     for (id, envelope) in archive::list(&app).await? {
         let digest = envelope.digest(key.algorithm()).map_err(internal)?;
-        let Report { kind, subject, outcome, started_at, requested_by, .. } =
-            envelope.read_unverified().map_err(internal)?;
-        items.push(EvidenceSummary { id, kind, subject, outcome, started_at, requested_by, digest });
+        let Report {
+            kind,
+            subject,
+            outcome,
+            started_at,
+            requested_by,
+            ..
+        } = envelope.read_unverified().map_err(internal)?;
+        items.push(EvidenceSummary {
+            id,
+            kind,
+            subject,
+            outcome,
+            started_at,
+            requested_by,
+            digest,
+        });
     }
     items.sort_by_key(|item| std::cmp::Reverse(item.started_at));
-    Ok(Json(EvidenceList { items, key: key.to_pem().map_err(internal)?, fingerprint: key.fingerprint() }))
+    Ok(Json(EvidenceList {
+        items,
+        key: key.to_pem().map_err(internal)?,
+        fingerprint: key.fingerprint(),
+    }))
 }
 
 /// Returns a report in its signed envelope.
@@ -43,7 +61,9 @@ async fn list_evidence(State(app): State<App>) -> ApiResult<Json<EvidenceList>> 
     responses((status = 200, body = Envelope)))]
 async fn get_evidence(State(app): State<App>, Path(id): Path<String>) -> ApiResult<Json<Envelope>> {
     let envelope = archive::get(&app, &id).await?;
-    envelope.map(Json).ok_or_else(|| ApiError::new(Code::NotFound, format!("report {id:?} was not found")))
+    envelope
+        .map(Json)
+        .ok_or_else(|| ApiError::new(Code::NotFound, format!("report {id:?} was not found")))
 }
 
 /// Submits the report of a drill or a reconciliation for signing. Requires an operator certificate. The server sets the requester and approvers, and
@@ -67,20 +87,37 @@ async fn create_evidence(
     if report.format != FORMAT {
         return Err(ApiError::invalid(format!("format: must be {FORMAT}")));
     }
-    let mut report = Report { requested_by, approved_by: Vec::new(), created_at: Timestamp::now(), ..report };
+    let mut report = Report {
+        requested_by,
+        approved_by: Vec::new(),
+        created_at: Timestamp::now(),
+        ..report
+    };
     let mut archived = archive::list(&app).await?;
     for operation in &report.operations {
-        let Some(envelope) = archived.remove(operation) else { continue };
-        let Report { rules, mut approved_by, .. } = envelope.read_unverified().map_err(internal)?;
-        report.rules.extend(
-            rules.into_iter().map(|rule| Verdict { name: format!("{operation}: {}", rule.name), ..rule }),
-        );
+        let Some(envelope) = archived.remove(operation) else {
+            continue;
+        };
+        let Report {
+            rules,
+            mut approved_by,
+            ..
+        } = envelope.read_unverified().map_err(internal)?;
+        report.rules.extend(rules.into_iter().map(|rule| Verdict {
+            name: format!("{operation}: {}", rule.name),
+            ..rule
+        }));
         approved_by.retain(|name| !report.approved_by.contains(name));
         report.approved_by.extend(approved_by);
     }
     if let Some(drill) = app.resources.get::<OperationSpec>(&report.id).await? {
         report.requested_by = drill.spec.requested_by;
-        report.approved_by.extend(drill.status.approval.and_then(|approval| approval.by));
+        report
+            .approved_by
+            .extend(drill.status.approval.and_then(|approval| approval.by));
     }
-    Ok((StatusCode::CREATED, Json(archive::append(&app, report).await?)))
+    Ok((
+        StatusCode::CREATED,
+        Json(archive::append(&app, report).await?),
+    ))
 }

@@ -52,11 +52,15 @@ pub(crate) async fn run(app: App) {
 impl Recorder {
     /// Queues the finished operations for which the previous leader wrote no report.
     async fn load(app: &App) -> dujiang_store::Result<Self> {
-        let mut recorder =
-            Self { recorded: app.cache().finished.iter().cloned().collect(), ..Self::default() };
+        let mut recorder = Self {
+            recorded: app.cache().finished.iter().cloned().collect(),
+            ..Self::default()
+        };
         let reports = app.store().list(archive::PREFIX).await?.entries;
-        let reports: BTreeSet<&str> =
-            reports.iter().map(|entry| &entry.key[archive::PREFIX.len()..]).collect();
+        let reports: BTreeSet<&str> = reports
+            .iter()
+            .map(|entry| &entry.key[archive::PREFIX.len()..])
+            .collect();
         for entry in app.store().list(&OperationSpec::key("")).await?.entries {
             if let Ok(operation) = resources::decode::<OperationSpec>(&entry)
                 && operation.status.state.is_finished()
@@ -73,12 +77,21 @@ impl Recorder {
     fn scan(&mut self, app: &App) {
         let cache = app.cache();
         for (id, operation) in &cache.operations {
-            self.active.entry(id.clone()).or_insert_with(|| last_home_report(app, operation));
+            self.active
+                .entry(id.clone())
+                .or_insert_with(|| last_home_report(app, operation));
         }
-        for id in cache.finished.iter().filter(|id| !self.recorded.contains(*id)) {
-            self.queue.entry(id.clone()).or_insert((Instant::now(), self.active.remove(id).flatten()));
+        for id in cache
+            .finished
+            .iter()
+            .filter(|id| !self.recorded.contains(*id))
+        {
+            self.queue
+                .entry(id.clone())
+                .or_insert((Instant::now(), self.active.remove(id).flatten()));
         }
-        self.active.retain(|id, _| cache.operations.contains_key(id));
+        self.active
+            .retain(|id, _| cache.operations.contains_key(id));
         self.recorded.retain(|id| cache.finished.contains(id));
     }
 
@@ -110,9 +123,13 @@ fn last_home_report(app: &App, operation: &Operation) -> Option<Timestamp> {
 }
 
 async fn record(app: &App, id: &OperationId, last_report: Option<Timestamp>) -> ApiResult<()> {
-    let Some(operation) = app.resources.get::<OperationSpec>(id.as_str()).await? else { return Ok(()) };
+    let Some(operation) = app.resources.get::<OperationSpec>(id.as_str()).await? else {
+        return Ok(());
+    };
     if !operation.status.state.is_finished()
-        || !app.extension::<Workflows>().yields_evidence(&operation.spec.kind)
+        || !app
+            .extension::<Workflows>()
+            .yields_evidence(&operation.spec.kind)
     {
         return Ok(());
     }
@@ -121,13 +138,21 @@ async fn record(app: &App, id: &OperationId, last_report: Option<Timestamp>) -> 
         let epoch = operation.status.events.last().map(|event| event.epoch);
         let unit = app.resources.get::<UnitSpec>(id.as_str()).await?;
         facts.from = former_home(&operation);
-        facts.to = unit.filter(|unit| Some(unit.status.epoch) == epoch).map(|unit| unit.status.home);
+        facts.to = unit
+            .filter(|unit| Some(unit.status.epoch) == epoch)
+            .map(|unit| unit.status.home);
         facts.last_home_report = last_report.or_else(|| last_home_report(app, &operation));
         let observed = app.observed();
         facts.transitions = observed.transitions.of(&id);
         for (host, gateway) in &observed.gateways {
-            let stats = gateway.report.cutovers.get(&id).filter(|stats| Some(stats.epoch) == epoch);
-            facts.cutovers.extend(stats.map(|stats| (host.clone(), stats.clone())));
+            let stats = gateway
+                .report
+                .cutovers
+                .get(&id)
+                .filter(|stats| Some(stats.epoch) == epoch);
+            facts
+                .cutovers
+                .extend(stats.map(|stats| (host.clone(), stats.clone())));
         }
     }
     archive::append(app, compose::report(&operation, facts, Timestamp::now())).await?;
@@ -140,5 +165,11 @@ fn former_home(operation: &Operation) -> Option<DcId> {
         return Some(from);
     }
     let mut events = operation.status.events.iter();
-    DcId::new(events.find_map(|event| event.name.strip_prefix("promoting (from ")?.strip_suffix(')'))?).ok()
+    DcId::new(events.find_map(|event| {
+        event
+            .name
+            .strip_prefix("promoting (from ")?
+            .strip_suffix(')')
+    })?)
+    .ok()
 }

@@ -21,14 +21,30 @@ impl Workflow for CordonWorkflow {
     const ACTION: Option<Action> = Some(Action::HostsDrain);
     const EVIDENCE: bool = false;
 
-    async fn admit(ctx: &mut Context, _: &Caller, CordonHost { host }: &CordonHost) -> ApiResult<Admission> {
+    async fn admit(
+        ctx: &mut Context,
+        _: &Caller,
+        CordonHost { host }: &CordonHost,
+    ) -> ApiResult<Admission> {
         require_idle(ctx, host).await?;
         Ok(Admission::new(format!("cordon {host}")))
     }
 
-    async fn run(ctx: &mut Context, params: &CordonHost, (): (), _: &mut Operation) -> ApiResult<Progress> {
+    async fn run(
+        ctx: &mut Context,
+        params: &CordonHost,
+        (): (),
+        _: &mut Operation,
+    ) -> ApiResult<Progress> {
         // A drained host is already cordoned, and stays removable.
-        if ctx.app.require::<HostSpec>(params.host.as_str()).await?.status.phase == HostPhase::Drained {
+        if ctx
+            .app
+            .require::<HostSpec>(params.host.as_str())
+            .await?
+            .status
+            .phase
+            == HostPhase::Drained
+        {
             return Ok(Progress::Done);
         }
         set_phase(ctx, &params.host, HostPhase::Cordoned).await
@@ -54,15 +70,24 @@ impl Workflow for UncordonWorkflow {
         Ok(Admission::new(format!("uncordon {host}")))
     }
 
-    async fn run(ctx: &mut Context, params: &UncordonHost, (): (), _: &mut Operation) -> ApiResult<Progress> {
+    async fn run(
+        ctx: &mut Context,
+        params: &UncordonHost,
+        (): (),
+        _: &mut Operation,
+    ) -> ApiResult<Progress> {
         set_phase(ctx, &params.host, HostPhase::Active).await
     }
 }
 
 /// Reads the host. Fails while it is being drained.
 pub(super) async fn require_idle(ctx: &Context, host: &HostId) -> ApiResult<Host> {
-    let is_drain =
-        |other: &&Operation| other.spec.parse().is_some_and(|drain: DrainHost| drain.host == *host);
+    let is_drain = |other: &&Operation| {
+        other
+            .spec
+            .parse()
+            .is_some_and(|drain: DrainHost| drain.host == *host)
+    };
     if let Some(name) = ctx.active.iter().find(is_drain).map(Operation::name) {
         return Err(rejected(format!(
             "{host} is being drained; wait, or run `dujiang operation cancel {name}`"
@@ -72,7 +97,11 @@ pub(super) async fn require_idle(ctx: &Context, host: &HostId) -> ApiResult<Host
 }
 
 /// Stages the change of the host's phase.
-pub(super) async fn set_phase(ctx: &mut Context, host: &HostId, phase: HostPhase) -> ApiResult<Progress> {
+pub(super) async fn set_phase(
+    ctx: &mut Context,
+    host: &HostId,
+    phase: HostPhase,
+) -> ApiResult<Progress> {
     let mut host = ctx.app.require::<HostSpec>(host.as_str()).await?;
     host.status.phase = phase;
     ctx.txn.save(&host)?;

@@ -37,16 +37,28 @@ pub(super) fn rejected(reason: impl std::fmt::Display) -> ApiError {
 
 /// Enforces one operation per unit for a request of type `kind`, which may coexist with the running types that it `unblocks`.
 /// An unapproved planned operation never blocks an emergency one, or vice versa.
-pub(super) fn check_exclusive(ctx: &Context, unit: &UnitId, kind: &str, unblocks: &[&str]) -> ApiResult<()> {
+pub(super) fn check_exclusive(
+    ctx: &Context,
+    unit: &UnitId,
+    kind: &str,
+    unblocks: &[&str],
+) -> ApiResult<()> {
     let is_emergency = |kind: &str| [ForcePromote::TYPE, SuspendSync::TYPE].contains(&kind);
     let conflicts = |other: &&Operation| match other.status.state {
         OperationState::Awaiting => is_emergency(kind) == is_emergency(&other.spec.kind),
         _ => !unblocks.contains(&other.spec.kind.as_str()),
     };
-    match ctx.active.iter().filter(|other| other.spec.unit().as_ref() == Some(unit)).find(conflicts) {
-        Some(other) => {
-            Err(rejected(format!("{}: {} is in progress on {unit}", Rule::OneOperation, other.name())))
-        }
+    match ctx
+        .active
+        .iter()
+        .filter(|other| other.spec.unit().as_ref() == Some(unit))
+        .find(conflicts)
+    {
+        Some(other) => Err(rejected(format!(
+            "{}: {} is in progress on {unit}",
+            Rule::OneOperation,
+            other.name()
+        ))),
         None => Ok(()),
     }
 }
@@ -54,11 +66,21 @@ pub(super) fn check_exclusive(ctx: &Context, unit: &UnitId, kind: &str, unblocks
 /// The admission of an operation that overrides the `nothing-lost` rule and therefore always needs approval.
 pub(super) fn waiver(summary: String, data_loss: PotentialDataLoss) -> Admission {
     let rules = vec![Rule::NothingLost.rejects(&summary)];
-    Admission { summary, approval_ttl: Some(APPROVAL_TTL), data_loss: Some(data_loss), rules }
+    Admission {
+        summary,
+        approval_ttl: Some(APPROVAL_TTL),
+        data_loss: Some(data_loss),
+        rules,
+    }
 }
 
 /// The event that records a waiver taking effect.
-pub(super) fn waiver_event(name: &str, reason: String, unit: &Unit, waiver: &Admission) -> OperationEvent {
+pub(super) fn waiver_event(
+    name: &str,
+    reason: String,
+    unit: &Unit,
+    waiver: &Admission,
+) -> OperationEvent {
     OperationEvent {
         name: name.to_owned(),
         at: Timestamp::now(),

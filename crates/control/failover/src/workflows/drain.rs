@@ -28,7 +28,10 @@ impl Workflow for DrainWorkflow {
         let dc = params.dc.as_str();
         ctx.app.require::<DataCenterSpec>(dc).await?;
         let all = ctx.app.resources.list::<DataCenterSpec>().await?;
-        if all.iter().all(|other| other.name() == dc || other.status.drained.is_some()) {
+        if all
+            .iter()
+            .all(|other| other.name() == dc || other.status.drained.is_some())
+        {
             return Err(rejected(format!(
                 "{dc} is the last data center that accepts clients; undrain another first"
             )));
@@ -58,7 +61,9 @@ impl Workflow for UndrainWorkflow {
     const EVIDENCE: bool = false;
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &Undrain) -> ApiResult<Admission> {
-        ctx.app.require::<DataCenterSpec>(params.dc.as_str()).await?;
+        ctx.app
+            .require::<DataCenterSpec>(params.dc.as_str())
+            .await?;
         Ok(Admission::new(format!("undrain {}", params.dc)))
     }
 
@@ -79,8 +84,15 @@ async fn set_drained(
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
     let applications = ctx.app.resources.list::<ApplicationSpec>().await?;
-    let ttl_s = applications.iter().find_map(|app| app.spec.dns.as_ref()).map_or(0, |dns| dns.ttl_s);
-    let mut result = DrainResult { ttl_s, drained: Vec::new(), changed: false };
+    let ttl_s = applications
+        .iter()
+        .find_map(|app| app.spec.dns.as_ref())
+        .map_or(0, |dns| dns.ttl_s);
+    let mut result = DrainResult {
+        ttl_s,
+        drained: Vec::new(),
+        changed: false,
+    };
     for mut data_center in ctx.app.resources.list::<DataCenterSpec>().await? {
         // A repeated drain keeps the original requester.
         if data_center.name() == dc.as_str() && data_center.status.drained.is_some() != drain {

@@ -47,18 +47,37 @@ impl Workflow for DrainHostWorkflow {
     const ACTION: Option<Action> = Some(Action::HostsDrain);
     const EVIDENCE: bool = false;
 
-    async fn admit(ctx: &mut Context, _: &Caller, DrainHost { host }: &DrainHost) -> ApiResult<Admission> {
+    async fn admit(
+        ctx: &mut Context,
+        _: &Caller,
+        DrainHost { host }: &DrainHost,
+    ) -> ApiResult<Admission> {
         let (dc, cache) = (require_idle(ctx, host).await?.spec.dc, ctx.app.cache());
         let mut scheduler = cached_scheduler(&ctx.app, &cache);
         scheduler.exclude(host);
-        let units: Vec<&Unit> = cache.units.values().filter(|unit| is_on(unit, host)).collect();
+        let units: Vec<&Unit> = cache
+            .units
+            .values()
+            .filter(|unit| is_on(unit, host))
+            .collect();
         for unit in &units {
             check_redundancy(unit, &dc)
                 .and_then(|()| scheduler.place(unit, &dc))
-                .map_err(|reason| rejected(format!("{} cannot leave {host}: {reason}", unit.name())))?;
+                .map_err(|reason| {
+                    rejected(format!("{} cannot leave {host}: {reason}", unit.name()))
+                })?;
         }
-        let approval = ctx.app.policies.spec().approve_moves.then_some(APPROVAL_TTL);
-        Ok(Admission::new(format!("drain {host}, which holds {} replicas", units.len())).approval(approval))
+        let approval = ctx
+            .app
+            .policies
+            .spec()
+            .approve_moves
+            .then_some(APPROVAL_TTL);
+        Ok(Admission::new(format!(
+            "drain {host}, which holds {} replicas",
+            units.len()
+        ))
+        .approval(approval))
     }
 
     async fn run(
@@ -72,12 +91,23 @@ impl Workflow for DrainHostWorkflow {
             DrainStep::Evacuate => evacuate(ctx, host, operation).await,
             DrainStep::ExpireDns => {
                 let cache = ctx.app.cache();
-                let ttl_s = cache.applications.values().find_map(|app| Some(app.spec.dns.as_ref()?.ttl_s));
-                let since = operation.status.step.as_ref().map_or_else(Timestamp::now, |step| step.since);
+                let ttl_s = cache
+                    .applications
+                    .values()
+                    .find_map(|app| Some(app.spec.dns.as_ref()?.ttl_s));
+                let since = operation
+                    .status
+                    .step
+                    .as_ref()
+                    .map_or_else(Timestamp::now, |step| step.since);
                 if Timestamp::now() < since + SignedDuration::from_secs(ttl_s.unwrap_or(0).into()) {
                     return Ok(Progress::Waiting);
                 }
-                operation.status.log("drained", format!("{host} holds no replica"), Timestamp::now());
+                operation.status.log(
+                    "drained",
+                    format!("{host} holds no replica"),
+                    Timestamp::now(),
+                );
                 set_phase(ctx, host, HostPhase::Drained).await
             }
         }
@@ -98,8 +128,13 @@ fn is_on(unit: &Unit, host: &HostId) -> bool {
 
 /// Checks that the unit can acknowledge commits while its replica in `dc` is copied to another host.
 fn check_redundancy(unit: &Unit, dc: &DcId) -> Result<(), String> {
-    let others: Vec<_> =
-        unit.status.placement.iter().filter(|(other, _)| *other != dc).map(|(_, it)| it).collect();
+    let others: Vec<_> = unit
+        .status
+        .placement
+        .iter()
+        .filter(|(other, _)| *other != dc)
+        .map(|(_, it)| it)
+        .collect();
     let suffices = match (unit.spec.durability, unit.spec.failure_domain) {
         (Durability::Asynchronous, _) => !others.is_empty(),
         (Durability::Synchronous, FailureDomain::DataCenter) => others.len() > 1,
@@ -107,26 +142,48 @@ fn check_redundancy(unit: &Unit, dc: &DcId) -> Result<(), String> {
             others.iter().any(|it| it.region != others[0].region)
         }
     };
-    let reason =
-        "its other replicas could not acknowledge commits; first add a replica in another data center";
-    if suffices || unit.status.phase == Phase::Initializing { Ok(()) } else { Err(reason.to_owned()) }
+    let reason = "its other replicas could not acknowledge commits; first add a replica in another data center";
+    if suffices || unit.status.phase == Phase::Initializing {
+        Ok(())
+    } else {
+        Err(reason.to_owned())
+    }
 }
 
 /// Advances the current unit, whose name is in the operation's result, or selects the next one.
-async fn evacuate(ctx: &mut Context, host: &HostId, operation: &mut Operation) -> ApiResult<Progress> {
+async fn evacuate(
+    ctx: &mut Context,
+    host: &HostId,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
     if operation.status.events.len() > EVENTS_MAX {
-        return Err(rejected("the drain makes no progress; see the operation's events"));
+        return Err(rejected(
+            "the drain makes no progress; see the operation's events",
+        ));
     }
-    let (dc, cache) = (ctx.app.require::<HostSpec>(host.as_str()).await?.spec.dc, ctx.app.cache());
-    let current = operation.status.result.as_ref().and_then(|result| result["unit"].as_str()?.parse().ok());
+    let (dc, cache) = (
+        ctx.app.require::<HostSpec>(host.as_str()).await?.spec.dc,
+        ctx.app.cache(),
+    );
+    let current = operation
+        .status
+        .result
+        .as_ref()
+        .and_then(|result| result["unit"].as_str()?.parse().ok());
     let current = current.and_then(|id: UnitId| cache.units.get_key_value(&id));
-    let current = current.filter(|(_, unit)| is_on(unit, host) || !is_replaced(&ctx.app, unit, &dc));
-    let Some((id, unit)) = current.or_else(|| cache.units.iter().find(|(_, unit)| is_on(unit, host))) else {
+    let current =
+        current.filter(|(_, unit)| is_on(unit, host) || !is_replaced(&ctx.app, unit, &dc));
+    let Some((id, unit)) =
+        current.or_else(|| cache.units.iter().find(|(_, unit)| is_on(unit, host)))
+    else {
         operation.status.result = None;
         return Ok(Progress::Done);
     };
     operation.status.result = Some(json!({"unit": id}));
-    let is_busy = cache.operations.values().any(|other| other.spec.unit().as_ref() == Some(id));
+    let is_busy = cache
+        .operations
+        .values()
+        .any(|other| other.spec.unit().as_ref() == Some(id));
     let (event, reason) = match unit.status.placement.get(&dc) {
         None => ("waiting", format!("{id} needs a new host in {dc}")),
         Some(placement) if placement.host != *host => {
@@ -148,7 +205,10 @@ async fn evacuate(ctx: &mut Context, host: &HostId, operation: &mut Operation) -
         Some(_) if unit.status.home == dc => match move_target(&ctx.app, unit) {
             Ok(to) => {
                 let reason = format!("{id} moves to {to}");
-                let spec = OperationSpec::new(&Move { unit: id.clone(), to });
+                let spec = OperationSpec::new(&Move {
+                    unit: id.clone(),
+                    to,
+                });
                 ctx.txn.save(&child_operation(operation, spec, &reason))?;
                 operation.status.log("moving", reason, Timestamp::now());
                 return Ok(Progress::Waiting);
@@ -163,10 +223,18 @@ async fn evacuate(ctx: &mut Context, host: &HostId, operation: &mut Operation) -
                 .entry(dc)
                 .and_modify(|placement| placement.evicting = placement.host == *host);
             ctx.txn.save(&unit)?;
-            ("evicting", format!("{id} leaves {host} once it can commit without that replica"))
+            (
+                "evicting",
+                format!("{id} leaves {host} once it can commit without that replica"),
+            )
         }
     };
-    if operation.status.events.last().is_none_or(|last| last.reason != reason) {
+    if operation
+        .status
+        .events
+        .last()
+        .is_none_or(|last| last.reason != reason)
+    {
         operation.status.log(event, reason, Timestamp::now());
     }
     Ok(Progress::Waiting)
@@ -176,7 +244,13 @@ async fn evacuate(ctx: &mut Context, host: &HostId, operation: &mut Operation) -
 fn is_replaced(app: &App, unit: &Unit, dc: &DcId) -> bool {
     let observed = ObservedState::of(app, unit);
     let is_running = observed.fresh_report(dc).is_some_and(|report| {
-        matches!(report.state, ReplicaState::Following { streaming: true, .. } | ReplicaState::Primary { .. })
+        matches!(
+            report.state,
+            ReplicaState::Following {
+                streaming: true,
+                ..
+            } | ReplicaState::Primary { .. }
+        )
     });
     is_running || !unit.spec.replicas.contains(dc) || unit.status.phase == Phase::Initializing
 }
@@ -185,7 +259,12 @@ fn is_replaced(app: &App, unit: &Unit, dc: &DcId) -> bool {
 fn move_target(app: &App, unit: &Unit) -> Result<DcId, String> {
     let (observed, status) = (ObservedState::of(app, unit), &unit.status);
     let region = |dc: &DcId| status.placement.get(dc).map(|placement| &placement.region);
-    let mut targets: Vec<&DcId> = unit.spec.replicas.iter().filter(|dc| **dc != status.home).collect();
+    let mut targets: Vec<&DcId> = unit
+        .spec
+        .replicas
+        .iter()
+        .filter(|dc| **dc != status.home)
+        .collect();
     targets.sort_by_key(|dc| region(dc) != region(&status.home));
     let mut reasons = Vec::new();
     for to in targets {

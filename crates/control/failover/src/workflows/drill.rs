@@ -45,7 +45,9 @@ impl Workflow for DrillWorkflow {
         }
         match (params.kind, params.moves) {
             (DrillTarget::Unit, _) => drop(ctx.app.require::<UnitSpec>(&params.object).await?),
-            (DrillTarget::DataCenter, None) => drop(ctx.app.require::<DataCenterSpec>(&params.object).await?),
+            (DrillTarget::DataCenter, None) => {
+                drop(ctx.app.require::<DataCenterSpec>(&params.object).await?)
+            }
             (DrillTarget::DataCenter, Some(_)) => {
                 return Err(ApiError::invalid("params.moves: only units can be moved"));
             }
@@ -59,7 +61,11 @@ impl Workflow for DrillWorkflow {
             )));
         }
         let access = ctx.app.policies.spec();
-        let needs_approval = if params.moves.is_some() { access.approve_moves } else { access.production };
+        let needs_approval = if params.moves.is_some() {
+            access.approve_moves
+        } else {
+            access.production
+        };
         Ok(Admission::new(params.to_string()).approval(needs_approval.then_some(APPROVAL_TTL)))
     }
 

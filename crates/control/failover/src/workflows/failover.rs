@@ -23,7 +23,12 @@ impl Workflow for FailoverWorkflow {
         Err(rejected("only the unit controller starts a failover"))
     }
 
-    async fn run(_: &mut Context, _: &Failover, _: CutoverStep, _: &mut Operation) -> ApiResult<Progress> {
+    async fn run(
+        _: &mut Context,
+        _: &Failover,
+        _: CutoverStep,
+        _: &mut Operation,
+    ) -> ApiResult<Progress> {
         Ok(Progress::Waiting)
     }
 }

@@ -2,7 +2,9 @@
 
 use dujiang_access::Action;
 use dujiang_api::OperationId;
-use dujiang_api::operation::{Failover, ForcePromote, Operation, OperationSpec, OperationState, Params as _};
+use dujiang_api::operation::{
+    Failover, ForcePromote, Operation, OperationSpec, OperationState, Params as _,
+};
 use dujiang_api::rpo::ReplicationLag;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_apiserver::caller::Caller;
@@ -14,7 +16,9 @@ use dujiang_unit::controller::{UNKNOWN_EPOCH, check_force_promote, force};
 use dujiang_unit::rpo::potential_data_loss;
 use dujiang_workflow::{Progress, Step};
 
-use super::cutover::{CUTOVER, CutoverStep, START, check_exclusive, rejected, waiver, waiver_event};
+use super::cutover::{
+    CUTOVER, CutoverStep, START, check_exclusive, rejected, waiver, waiver_event,
+};
 
 pub(super) struct ForcePromoteWorkflow;
 
@@ -26,7 +30,11 @@ impl Workflow for ForcePromoteWorkflow {
     const EXECUTION: Execution = Execution::Inline;
     const ACTION: Option<Action> = Some(Action::OperationsCreate);
 
-    async fn admit(ctx: &mut Context, caller: &Caller, params: &ForcePromote) -> ApiResult<Admission> {
+    async fn admit(
+        ctx: &mut Context,
+        caller: &Caller,
+        params: &ForcePromote,
+    ) -> ApiResult<Admission> {
         require_person(caller)?;
         let unit = ctx.app.require::<UnitSpec>(params.unit.as_str()).await?;
         check_exclusive(ctx, &params.unit, ForcePromote::TYPE, &[Failover::TYPE])?;
@@ -48,32 +56,60 @@ impl Workflow for ForcePromoteWorkflow {
             && let Some(mut blocked) = ctx.app.resources.get::<OperationSpec>(id.as_str()).await?
         {
             let reason = format!("superseded by the forced promotion {}", operation.name());
-            blocked.status.events.push(waiver_event("superseded", reason, &unit, &risk));
+            blocked
+                .status
+                .events
+                .push(waiver_event("superseded", reason, &unit, &risk));
             blocked.status.set_state(OperationState::Failed);
             ctx.txn.save(&blocked)?;
         }
         let reason = format!("{} will be promoted without proof", params.to);
-        operation.status.events.push(waiver_event("forced", reason, &unit, &risk));
-        unit.status = force(&unit, &params.to, OperationId::new(operation.name()).map_err(rejected)?);
+        operation
+            .status
+            .events
+            .push(waiver_event("forced", reason, &unit, &risk));
+        unit.status = force(
+            &unit,
+            &params.to,
+            OperationId::new(operation.name()).map_err(rejected)?,
+        );
         ctx.txn.save(&unit)?;
         Ok(Progress::Done)
     }
 }
 
 /// Checks that the promotion must be forced, and estimates the data that it may lose.
-fn assess(app: &App, unit: &Unit, ForcePromote { unit: id, to }: &ForcePromote) -> ApiResult<Admission> {
+fn assess(
+    app: &App,
+    unit: &Unit,
+    ForcePromote { unit: id, to }: &ForcePromote,
+) -> ApiResult<Admission> {
     let observed = ObservedState::of(app, unit);
     let view = observed.view(unit, None);
     let reason = check_force_promote(&view, to).map_err(rejected)?;
     let mut loss = potential_data_loss(&view, &app.observed().progress(id), to, reason.clone());
     if loss.lag.is_none() && unit.status.epoch == UNKNOWN_EPOCH {
         // The primary has not reported since the store was restored, so use the lag recorded by the restore.
-        loss.lag = app.cache().restored.as_ref().and_then(|restored| restored.lag.get(id)?.get(to).copied());
+        loss.lag = app
+            .cache()
+            .restored
+            .as_ref()
+            .and_then(|restored| restored.lag.get(id)?.get(to).copied());
     }
-    let Some(ReplicationLag { bytes, lag_ms, transactions }) = loss.lag else {
-        return Ok(waiver(format!("what may be missing in {to} is unknown: {reason}"), loss));
+    let Some(ReplicationLag {
+        bytes,
+        lag_ms,
+        transactions,
+    }) = loss.lag
+    else {
+        return Ok(waiver(
+            format!("what may be missing in {to} is unknown: {reason}"),
+            loss,
+        ));
     };
-    let transactions = transactions.map(|count| format!(", {count} transactions")).unwrap_or_default();
+    let transactions = transactions
+        .map(|count| format!(", {count} transactions"))
+        .unwrap_or_default();
     let summary = format!(
         "may be missing in {to}: {bytes} bytes, {lag_ms} ms{transactions} by the last known positions, and any \
          commits in the {} ms after the primary's last report; {reason}",

@@ -28,10 +28,13 @@ impl Workflow for MoveWorkflow {
         let Move { unit: id, to } = params;
         let unit = ctx.app.require::<UnitSpec>(id.as_str()).await?;
         check_exclusive(ctx, id, Move::TYPE, &[])?;
-        if let Some(rejection) = move_rejection(&ObservedState::of(&ctx.app, &unit).view(&unit, None), to) {
+        if let Some(rejection) =
+            move_rejection(&ObservedState::of(&ctx.app, &unit).view(&unit, None), to)
+        {
             return Err(rejected(rejection));
         }
-        let preapproved = caller.has_certificate() && ctx.active.iter().any(|other| is_move_drill(other, id));
+        let preapproved =
+            caller.has_certificate() && ctx.active.iter().any(|other| is_move_drill(other, id));
         let needs_approval = ctx.app.policies.spec().approve_moves && !preapproved;
         let summary = format!("move {id} from {} to {to}", unit.status.home);
         Ok(Admission::new(summary).approval(needs_approval.then_some(APPROVAL_TTL)))
@@ -52,10 +55,18 @@ impl Workflow for MoveWorkflow {
             return Ok(Progress::Waiting);
         }
         let mut state = ctx.app.unit(&params.unit).controller_state();
-        let decision = decide(&ObservedState::of(&ctx.app, &unit).view(&unit, Some(operation)), &mut state);
+        let decision = decide(
+            &ObservedState::of(&ctx.app, &unit).view(&unit, Some(operation)),
+            &mut state,
+        );
         // Any other transition takes precedence and is left to the controller.
-        let Decision::Change(change) = decision else { return Ok(Progress::Waiting) };
-        let Some(effect) = change.operations.iter().find(|effect| effect.id.as_str() == operation.name())
+        let Decision::Change(change) = decision else {
+            return Ok(Progress::Waiting);
+        };
+        let Some(effect) = change
+            .operations
+            .iter()
+            .find(|effect| effect.id.as_str() == operation.name())
         else {
             return Ok(Progress::Waiting);
         };

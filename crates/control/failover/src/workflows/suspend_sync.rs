@@ -24,10 +24,19 @@ impl Workflow for SuspendSyncWorkflow {
     const EXECUTION: Execution = Execution::Inline;
     const ACTION: Option<Action> = Some(Action::OperationsCreate);
 
-    async fn admit(ctx: &mut Context, caller: &Caller, params: &SuspendSync) -> ApiResult<Admission> {
+    async fn admit(
+        ctx: &mut Context,
+        caller: &Caller,
+        params: &SuspendSync,
+    ) -> ApiResult<Admission> {
         require_person(caller)?;
         let unit = ctx.app.require::<UnitSpec>(params.unit.as_str()).await?;
-        check_exclusive(ctx, &params.unit, SuspendSync::TYPE, &[Failover::TYPE, ForcePromote::TYPE])?;
+        check_exclusive(
+            ctx,
+            &params.unit,
+            SuspendSync::TYPE,
+            &[Failover::TYPE, ForcePromote::TYPE],
+        )?;
         assess(&ctx.app, &unit)
     }
 
@@ -40,7 +49,12 @@ impl Workflow for SuspendSyncWorkflow {
         let mut unit = ctx.lock_unit(&params.unit).await?;
         let risk = assess(&ctx.app, &unit)?;
         unit.status = suspend_sync(&unit);
-        operation.status.events.push(waiver_event("suspended", unit.status.reason.clone(), &unit, &risk));
+        operation.status.events.push(waiver_event(
+            "suspended",
+            unit.status.reason.clone(),
+            &unit,
+            &risk,
+        ));
         ctx.txn.save(&unit)?;
         Ok(Progress::Done)
     }
@@ -48,11 +62,18 @@ impl Workflow for SuspendSyncWorkflow {
 
 /// Checks that commits are blocked. No data is missing yet; the risk applies to future commits.
 fn assess(app: &App, unit: &Unit) -> ApiResult<Admission> {
-    let reason = check_suspend_sync(&ObservedState::of(app, unit).view(unit, None)).map_err(rejected)?;
+    let reason =
+        check_suspend_sync(&ObservedState::of(app, unit).view(unit, None)).map_err(rejected)?;
     let to = unit.status.home.clone();
-    let summary = format!("{reason}; until a standby streams again, losing {to} loses acknowledged commits");
+    let summary =
+        format!("{reason}; until a standby streams again, losing {to} loses acknowledged commits");
     Ok(waiver(
         summary,
-        PotentialDataLoss { to, lag: Some(ReplicationLag::default()), unreported_ms: 0, reason },
+        PotentialDataLoss {
+            to,
+            lag: Some(ReplicationLag::default()),
+            unreported_ms: 0,
+            reason,
+        },
     ))
 }

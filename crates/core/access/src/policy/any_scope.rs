@@ -15,7 +15,9 @@ pub(super) fn rewrite(policies: &PolicySet) -> Result<PolicySet, PolicyError> {
 }
 
 fn without_object(policy: &Policy) -> Result<Policy, PolicyError> {
-    let mut parts = policy.to_json().map_err(|error| PolicyError::without_position(&error))?;
+    let mut parts = policy
+        .to_json()
+        .map_err(|error| PolicyError::without_position(&error))?;
     let names_object = parts["resource"]["op"] != "All";
     parts["resource"] = json!({"op": "All"});
     if let Some(conditions) = parts["conditions"].as_array_mut() {
@@ -24,7 +26,8 @@ fn without_object(policy: &Policy) -> Result<Policy, PolicyError> {
             conditions.push(json!({"kind": "when", "body": unknown()}));
         }
     }
-    Policy::from_json(Some(policy.id().clone()), parts).map_err(|error| PolicyError::without_position(&error))
+    Policy::from_json(Some(policy.id().clone()), parts)
+        .map_err(|error| PolicyError::without_position(&error))
 }
 
 fn hide(part: &mut Value) {

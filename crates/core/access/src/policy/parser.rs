@@ -15,7 +15,10 @@ pub struct PolicyError(String);
 
 impl PolicyError {
     fn new(text: &str, errors: impl IntoIterator<Item = DetailedError>) -> Self {
-        let errors: Vec<String> = errors.into_iter().map(|error| format_error(text, error)).collect();
+        let errors: Vec<String> = errors
+            .into_iter()
+            .map(|error| format_error(text, error))
+            .collect();
         Self(errors.join("; "))
     }
 
@@ -26,10 +29,21 @@ impl PolicyError {
 }
 
 fn format_error(text: &str, error: DetailedError) -> String {
-    let DetailedError { message, help, source_locations, .. } = error;
-    let at = source_locations.first().map(|label| position(text, label.loc.start));
+    let DetailedError {
+        message,
+        help,
+        source_locations,
+        ..
+    } = error;
+    let at = source_locations
+        .first()
+        .map(|label| position(text, label.loc.start));
     let help = help.map(|help| format!(" ({help})"));
-    format!("{}{message}{}", at.unwrap_or_default(), help.unwrap_or_default())
+    format!(
+        "{}{message}{}",
+        at.unwrap_or_default(),
+        help.unwrap_or_default()
+    )
 }
 
 fn position(text: &str, byte: usize) -> String {
@@ -42,7 +56,8 @@ fn position(text: &str, byte: usize) -> String {
 /// Parses policies. `name` derives each policy's ID from its position (from 1) and its `@id`.
 pub(super) fn parse(text: &str, name: fn(usize, &str) -> String) -> Result<PolicySet, PolicyError> {
     let parsed = PolicySet::from_str_with_depth_limit(text, DEPTH_MAX);
-    let parsed = parsed.map_err(|errors| PolicyError::new(text, errors.iter().map(DetailedError::from)))?;
+    let parsed =
+        parsed.map_err(|errors| PolicyError::new(text, errors.iter().map(DetailedError::from)))?;
     if let Some(template) = parsed.templates().next() {
         // Cedar accepts an unlinked template but never applies it, even a `forbid`.
         let at = text.find(&template.to_cedar()).unwrap_or_default();
@@ -53,10 +68,14 @@ pub(super) fn parse(text: &str, name: fn(usize, &str) -> String) -> Result<Polic
         let id = name(n + 1, policy.annotation("id").unwrap_or_default());
         policy.new_id(PolicyId::new(id))
     });
-    let named = PolicySet::from_policies(named).map_err(|error| PolicyError::without_position(&error))?;
+    let named =
+        PolicySet::from_policies(named).map_err(|error| PolicyError::without_position(&error))?;
     let validation = Validator::new(SCHEMA.clone()).validate(&named, ValidationMode::Strict);
     if validation.validation_passed() {
         return Ok(named);
     }
-    Err(PolicyError::new(text, validation.validation_errors().map(DetailedError::from)))
+    Err(PolicyError::new(
+        text,
+        validation.validation_errors().map(DetailedError::from),
+    ))
 }

@@ -5,8 +5,8 @@ use std::str::FromStr as _;
 use std::sync::LazyLock;
 
 use cedar_policy::{
-    Authorizer, Context, Entities, Entity, EntityId, EntityTypeName, EntityUid, PolicySet, Request, Response,
-    RestrictedExpression, Schema,
+    Authorizer, Context, Entities, Entity, EntityId, EntityTypeName, EntityUid, PolicySet, Request,
+    Response, RestrictedExpression, Schema,
 };
 use dujiang_api::{AccessClass, DcId};
 
@@ -81,7 +81,11 @@ impl Type {
 }
 
 /// The user entity, with its roles for the target and its roles in any scope.
-pub(super) fn user(name: &str, for_object: &BTreeSet<Role>, in_any_scope: &BTreeSet<Role>) -> Entity {
+pub(super) fn user(
+    name: &str,
+    for_object: &BTreeSet<Role>,
+    in_any_scope: &BTreeSet<Role>,
+) -> Entity {
     let roles = for_object.iter().map(|role| ROLE.uid(role.as_str()));
     let any_scope = in_any_scope.iter().map(|role| ANY_SCOPE.uid(role.as_str()));
     Entity::new_no_attrs(USER.uid(name), roles.chain(any_scope).collect())
@@ -89,26 +93,47 @@ pub(super) fn user(name: &str, for_object: &BTreeSet<Role>, in_any_scope: &BTree
 
 /// The entity of a known target.
 pub(super) fn object(object: &Object) -> Result<Entity, String> {
-    let Object { kind, class, name, data_centers, zone, tenant, owner: _ } = object;
+    let Object {
+        kind,
+        class,
+        name,
+        data_centers,
+        zone,
+        tenant,
+        owner: _,
+    } = object;
     let text = |text: &str| RestrictedExpression::new_string(text.to_owned());
     let data_centers = data_centers.iter().map(|dc| text(dc.as_str()));
     let mut attributes = HashMap::from([
         ("kind".to_owned(), text(kind)),
         ("class".to_owned(), text(class.as_str())),
         ("name".to_owned(), text(name)),
-        ("data_centers".to_owned(), RestrictedExpression::new_set(data_centers)),
+        (
+            "data_centers".to_owned(),
+            RestrictedExpression::new_set(data_centers),
+        ),
     ]);
     attributes.extend(zone.iter().map(|zone| ("zone".to_owned(), text(zone))));
-    attributes.extend(tenant.iter().map(|tenant| ("tenant".to_owned(), text(tenant))));
+    attributes.extend(
+        tenant
+            .iter()
+            .map(|tenant| ("tenant".to_owned(), text(tenant))),
+    );
     let uid = OBJECT.uid(&format!("{kind}/{name}"));
     Entity::new(uid, attributes, [].into()).map_err(|error| error.to_string())
 }
 
 /// The entity of a target of which at most kind and access class are known.
 pub(super) fn unknown_object(kind: Option<(&str, AccessClass)>) -> Result<Entity, String> {
-    let attributes = kind.into_iter().flat_map(|(kind, class)| [("kind", kind), ("class", class.as_str())]);
-    let attributes =
-        attributes.map(|(name, value)| (name.to_owned(), RestrictedExpression::new_string(value.to_owned())));
+    let attributes = kind
+        .into_iter()
+        .flat_map(|(kind, class)| [("kind", kind), ("class", class.as_str())]);
+    let attributes = attributes.map(|(name, value)| {
+        (
+            name.to_owned(),
+            RestrictedExpression::new_string(value.to_owned()),
+        )
+    });
     Entity::new(OBJECT.uid(""), attributes.collect(), [].into()).map_err(|error| error.to_string())
 }
 
@@ -122,13 +147,26 @@ pub(super) struct RequestContext {
 impl RequestContext {
     pub(super) fn new(user: Entity, object: Entity) -> Result<Self, String> {
         let (uid, object_uid) = (user.uid(), object.uid());
-        let entities = Entities::from_entities([user, object], None).map_err(|error| error.to_string())?;
-        Ok(Self { user: uid, object: object_uid, entities })
+        let entities =
+            Entities::from_entities([user, object], None).map_err(|error| error.to_string())?;
+        Ok(Self {
+            user: uid,
+            object: object_uid,
+            entities,
+        })
     }
 
     /// Evaluates the policies for an action.
-    pub(super) fn evaluate(&self, policies: &PolicySet, action: Action) -> Result<Response, String> {
-        let (user, action, object) = (self.user.clone(), ACTION.uid(action.as_str()), self.object.clone());
+    pub(super) fn evaluate(
+        &self,
+        policies: &PolicySet,
+        action: Action,
+    ) -> Result<Response, String> {
+        let (user, action, object) = (
+            self.user.clone(),
+            ACTION.uid(action.as_str()),
+            self.object.clone(),
+        );
         let request = Request::new(user, action, object, Context::empty(), None);
         let request = request.map_err(|error| error.to_string())?;
         Ok(Authorizer::new().is_authorized(&request, policies, &self.entities))

@@ -10,11 +10,18 @@ fn dc(name: &str) -> DcId {
 }
 
 fn grants<const N: usize>(texts: [&str; N]) -> BTreeSet<Grant> {
-    texts.into_iter().map(|text| text.parse().unwrap()).collect()
+    texts
+        .into_iter()
+        .map(|text| text.parse().unwrap())
+        .collect()
 }
 
 fn of_kind(kind: &str) -> Object {
-    Object { kind: kind.to_owned(), class: class_of(kind), ..Object::default() }
+    Object {
+        kind: kind.to_owned(),
+        class: class_of(kind),
+        ..Object::default()
+    }
 }
 
 fn class_of(kind: &str) -> AccessClass {
@@ -27,13 +34,19 @@ fn class_of(kind: &str) -> AccessClass {
 
 fn unit<const N: usize>(data_centers: [&str; N]) -> Object {
     let data_centers = data_centers.into_iter().map(dc).collect();
-    Object { name: "unit-1".to_owned(), data_centers, ..of_kind("units") }
+    Object {
+        name: "unit-1".to_owned(),
+        data_centers,
+        ..of_kind("units")
+    }
 }
 
 /// The documented permission matrix.
 fn table(role: Role, action: Action, kind: &str) -> bool {
     match action {
-        Action::ResourcesRead if class_of(kind) == AccessClass::Restricted => role == Role::Administrator,
+        Action::ResourcesRead if class_of(kind) == AccessClass::Restricted => {
+            role == Role::Administrator
+        }
         Action::HealthRead
         | Action::DiscoveryRead
         | Action::StatusRead
@@ -99,7 +112,10 @@ fn built_in_policies_match_matrix() {
         let offered = policies.allowed_actions("li", &grants);
         for action in Action::ALL.iter().copied() {
             for kind in ["applications", "units", "operations", "new-kind", ""] {
-                let object = Object { data_centers: [dc("chengdu-1")].into(), ..of_kind(kind) };
+                let object = Object {
+                    data_centers: [dc("chengdu-1")].into(),
+                    ..of_kind(kind)
+                };
                 let decisions = [
                     policies.authorize("li", &grants, action, &of_kind(kind)),
                     policies.authorize("li", &grants, action, &object),
@@ -112,7 +128,11 @@ fn built_in_policies_match_matrix() {
                     "{role} {action} {kind}"
                 );
             }
-            assert_eq!(offered.contains(&action), table(role, action, "applications"), "{role} {action}");
+            assert_eq!(
+                offered.contains(&action),
+                table(role, action, "applications"),
+                "{role} {action}"
+            );
         }
     }
 }
@@ -134,7 +154,11 @@ fn every_action_has_a_policy() {
 fn machine_actions_cannot_be_granted() {
     let all_roles = Role::ALL.map(Grant::from).into();
     let policies = Policies::with_custom("permit (principal, action, resource);").unwrap();
-    let denied = |action: &Action| policies.authorize("li", &all_roles, *action, &Object::default()).is_err();
+    let denied = |action: &Action| {
+        policies
+            .authorize("li", &all_roles, *action, &Object::default())
+            .is_err()
+    };
     let denied: Vec<Action> = Action::ALL.iter().copied().filter(denied).collect();
     let machines = [
         Action::WebhooksReceive,
@@ -144,14 +168,23 @@ fn machine_actions_cannot_be_granted() {
         Action::GatewaysReport,
     ];
     assert_eq!(denied, machines);
-    assert!(policies.authorize("li", &[].into(), Action::StatusRead, &Object::default()).is_err());
+    assert!(
+        policies
+            .authorize("li", &[].into(), Action::StatusRead, &Object::default())
+            .is_err()
+    );
 }
 
 #[test]
 fn roles_are_additive() {
     let policies = Policies::built_in();
     let decide = |grants: &BTreeSet<Grant>| {
-        let decision = policies.authorize("li", grants, Action::OperationsApprove, &of_kind("operations"));
+        let decision = policies.authorize(
+            "li",
+            grants,
+            Action::OperationsApprove,
+            &of_kind("operations"),
+        );
         decision.map_err(|denial| denial.to_string())
     };
     assert_eq!(decide(&grants(["operator", "approver"])), Ok(()));
@@ -161,7 +194,10 @@ fn roles_are_additive() {
         Err("operations.approve is not permitted for operator, approver@chengdu-1".to_owned())
     );
     let denied = decide(&[].into());
-    assert_eq!(denied, Err("operations.approve is forbidden by policy no-role".to_owned()));
+    assert_eq!(
+        denied,
+        Err("operations.approve is forbidden by policy no-role".to_owned())
+    );
 }
 
 #[test]
@@ -179,21 +215,37 @@ fn scoped_grant_covers_only_its_data_center() {
                 )
                 .is_ok()
         );
-        assert!(policies.authorize("li", grants, Action::LogsRead, object).is_ok(), "reads ignore the scope");
-        policies.authorize("li", grants, Action::OperationsCreate, object).is_ok()
+        assert!(
+            policies
+                .authorize("li", grants, Action::LogsRead, object)
+                .is_ok(),
+            "reads ignore the scope"
+        );
+        policies
+            .authorize("li", grants, Action::OperationsCreate, object)
+            .is_ok()
     };
     let one = grants(["operator@chengdu-1"]);
     assert!(may(&one, &unit(["chengdu-1"])));
     assert!(!may(&one, &unit(["guiyang-1"])));
-    assert!(!may(&one, &unit(["chengdu-1", "guiyang-1"])), "spans two data centers");
-    assert!(!may(&one, &unit([])), "a global object needs a global grant");
+    assert!(
+        !may(&one, &unit(["chengdu-1", "guiyang-1"])),
+        "spans two data centers"
+    );
+    assert!(
+        !may(&one, &unit([])),
+        "a global object needs a global grant"
+    );
     let two = grants(["operator@chengdu-1", "operator@guiyang-1"]);
     assert!(may(&two, &unit(["chengdu-1", "guiyang-1"])));
     assert!(!may(&two, &unit(["chengdu-1", "guiyang-1", "kunming-1"])));
     // Scopes of different roles do not combine.
     let mixed = grants(["operator@chengdu-1", "approver@guiyang-1"]);
     assert!(!may(&mixed, &unit(["chengdu-1", "guiyang-1"])));
-    assert!(may(&grants(["operator", "operator@chengdu-1"]), &unit(["guiyang-1"])));
+    assert!(may(
+        &grants(["operator", "operator@chengdu-1"]),
+        &unit(["guiyang-1"])
+    ));
 }
 
 #[test]
@@ -202,21 +254,63 @@ fn tenant_roles_apply_only_within_their_scope() {
     use Action::{AuditRead, MachinesExec, ResourcesRead, ResourcesWrite};
     let policies = Policies::built_in();
     for (grant, action, class, owner, expected) in [
-        ("member@emei", ResourcesWrite, TenantWorkload, "emei-loans-dev", true),
-        ("member@emei", MachinesExec, TenantWorkload, "emeishan-loans-dev-web", false),
-        ("member@emei-loans", ResourcesRead, TenantWorkload, "emei-cards-dev-web", false),
-        ("member", ResourcesRead, TenantWorkload, "emei-loans-dev-web", false),
+        (
+            "member@emei",
+            ResourcesWrite,
+            TenantWorkload,
+            "emei-loans-dev",
+            true,
+        ),
+        (
+            "member@emei",
+            MachinesExec,
+            TenantWorkload,
+            "emeishan-loans-dev-web",
+            false,
+        ),
+        (
+            "member@emei-loans",
+            ResourcesRead,
+            TenantWorkload,
+            "emei-cards-dev-web",
+            false,
+        ),
+        (
+            "member",
+            ResourcesRead,
+            TenantWorkload,
+            "emei-loans-dev-web",
+            false,
+        ),
         ("member@emei", ResourcesWrite, TenantPolicy, "emei", false),
         ("member@emei", AuditRead, TenantAccount, "emei", false),
         ("member@emei", ResourcesRead, Catalog, "", true),
-        ("tenant-admin@emei", ResourcesWrite, TenantPolicy, "emei", true),
+        (
+            "tenant-admin@emei",
+            ResourcesWrite,
+            TenantPolicy,
+            "emei",
+            true,
+        ),
         ("tenant-admin@emei", AuditRead, TenantAccount, "emei", true),
-        ("tenant-admin@emei", ResourcesWrite, TenantAccount, "emei", false),
+        (
+            "tenant-admin@emei",
+            ResourcesWrite,
+            TenantAccount,
+            "emei",
+            false,
+        ),
         ("tenant-admin@emei", ResourcesWrite, Catalog, "", false),
         ("tenant-admin@emei", ResourcesRead, Platform, "emei", false),
     ] {
-        let object = Object { class, owner: Some(owner.to_owned()), ..Object::default() };
-        let allowed = policies.authorize("li", &grants([grant]), action, &object).is_ok();
+        let object = Object {
+            class,
+            owner: Some(owner.to_owned()),
+            ..Object::default()
+        };
+        let allowed = policies
+            .authorize("li", &grants([grant]), action, &object)
+            .is_ok();
         assert_eq!(allowed, expected, "{grant} {action} {class:?} {owner}");
     }
 }
@@ -235,39 +329,78 @@ when { resource has tenant && resource.tenant == "emei" };
 #[test]
 fn custom_policies_use_zone_and_tenant() {
     let policies = Policies::with_custom(CUSTOM).unwrap();
-    let cards = Object { zone: Some("cards".to_owned()), ..unit(["chengdu-1"]) };
-    let emei = Object { tenant: Some("emei".to_owned()), ..unit(["chengdu-1"]) };
-    let drain =
-        |grants: &BTreeSet<Grant>, object| policies.authorize("li", grants, Action::DataCentersDrain, object);
+    let cards = Object {
+        zone: Some("cards".to_owned()),
+        ..unit(["chengdu-1"])
+    };
+    let emei = Object {
+        tenant: Some("emei".to_owned()),
+        ..unit(["chengdu-1"])
+    };
+    let drain = |grants: &BTreeSet<Grant>, object| {
+        policies.authorize("li", grants, Action::DataCentersDrain, object)
+    };
     assert_eq!(drain(&grants(["operator"]), &emei), Ok(()));
     let denial = drain(&grants(["operator"]), &cards).unwrap_err();
-    assert_eq!(denial.to_string(), "datacenters.drain is forbidden by policy 1 (cards)");
-    assert_eq!(drain(&grants(["operator", "administrator"]), &cards), Ok(()));
+    assert_eq!(
+        denial.to_string(),
+        "datacenters.drain is forbidden by policy 1 (cards)"
+    );
+    assert_eq!(
+        drain(&grants(["operator", "administrator"]), &cards),
+        Ok(())
+    );
 
     let auditor = grants(["auditor"]);
-    let write = |user, object| policies.authorize(user, &auditor, Action::ResourcesWrite, object).is_ok();
+    let write = |user, object| {
+        policies
+            .authorize(user, &auditor, Action::ResourcesWrite, object)
+            .is_ok()
+    };
     assert!(write("wang", &emei));
     assert!(!write("li", &emei));
     assert!(!write("wang", &unit(["chengdu-1"])));
     // The tenant is not known yet.
     assert!(
         policies
-            .authorize_any_scope("wang", &auditor, Action::ResourcesWrite, "units", class_of("units"))
+            .authorize_any_scope(
+                "wang",
+                &auditor,
+                Action::ResourcesWrite,
+                "units",
+                class_of("units")
+            )
             .is_ok()
     );
     assert!(
         policies
-            .authorize_any_scope("li", &auditor, Action::ResourcesWrite, "units", class_of("units"))
+            .authorize_any_scope(
+                "li",
+                &auditor,
+                Action::ResourcesWrite,
+                "units",
+                class_of("units")
+            )
             .is_err()
     );
-    assert!(policies.allowed_actions("wang", &auditor).contains(&Action::ResourcesWrite));
+    assert!(
+        policies
+            .allowed_actions("wang", &auditor)
+            .contains(&Action::ResourcesWrite)
+    );
 }
 
 #[test]
 fn documented_policies_are_valid() {
     let text = include_str!("../../../../../docs/concepts/access-control.md");
-    let examples = text.split("```").skip(1).step_by(2).filter(|block| block.contains("forbid ("));
-    let read: Vec<Policies> = examples.map(|custom| Policies::with_custom(custom).unwrap()).collect();
+    let examples = text
+        .split("```")
+        .skip(1)
+        .step_by(2)
+        .filter(|block| block.contains("forbid ("));
+    let read: Vec<Policies> = examples
+        .map(|custom| Policies::with_custom(custom).unwrap())
+        .collect();
     assert_eq!(read.len(), 1);
 }
 
@@ -285,19 +418,33 @@ fn any_scope_never_denies_a_permitted_request() {
         "resource) unless { principal in Role::\"operator\" };",
         "resource) when { principal in Role::\"operator\" && !(principal in Role::\"approver\") };",
     ];
-    let objects =
-        [unit([]), unit(["chengdu-1"]), Object { zone: Some("x".to_owned()), ..of_kind("datacenters") }];
-    let people = [grants(["operator"]), grants(["operator@chengdu-1", "approver@guiyang-1"])];
+    let objects = [
+        unit([]),
+        unit(["chengdu-1"]),
+        Object {
+            zone: Some("x".to_owned()),
+            ..of_kind("datacenters")
+        },
+    ];
+    let people = [
+        grants(["operator"]),
+        grants(["operator@chengdu-1", "approver@guiyang-1"]),
+    ];
     let mut permitted = 0;
     for condition in conditions {
         let permit = format!("permit (principal, action == Action::\"users.write\", {condition}");
-        let forbid = format!("forbid (principal, action == Action::\"operations.create\", {condition}");
+        let forbid =
+            format!("forbid (principal, action == Action::\"operations.create\", {condition}");
         let policies = Policies::with_custom(&format!("{permit}\n{forbid}")).unwrap();
-        for (user_grants, object) in
-            people.iter().flat_map(|user_grants| objects.iter().map(move |object| (user_grants, object)))
+        for (user_grants, object) in people
+            .iter()
+            .flat_map(|user_grants| objects.iter().map(move |object| (user_grants, object)))
         {
             for action in [Action::UsersWrite, Action::OperationsCreate] {
-                if policies.authorize("li", user_grants, action, object).is_ok() {
+                if policies
+                    .authorize("li", user_grants, action, object)
+                    .is_ok()
+                {
                     permitted += 1;
                     assert_eq!(
                         policies.authorize_any_scope(
@@ -310,7 +457,12 @@ fn any_scope_never_denies_a_permitted_request() {
                         Ok(()),
                         "{condition}"
                     );
-                    assert!(policies.allowed_actions("li", user_grants).contains(&action), "{condition}");
+                    assert!(
+                        policies
+                            .allowed_actions("li", user_grants)
+                            .contains(&action),
+                        "{condition}"
+                    );
                 }
             }
         }
@@ -325,7 +477,16 @@ fn any_scope_applies_unconditional_forbid() {
     )
     .unwrap();
     let operator = grants(["operator"]);
-    assert!(policies.authorize("li", &operator, Action::DataCentersDrain, &of_kind("datacenters")).is_err());
+    assert!(
+        policies
+            .authorize(
+                "li",
+                &operator,
+                Action::DataCentersDrain,
+                &of_kind("datacenters")
+            )
+            .is_err()
+    );
     let custom = r#"forbid (principal, action, resource) when { resource.kind == "datacenters" };"#;
     let policies = Policies::with_custom(custom).unwrap();
     let denial = policies
@@ -337,9 +498,18 @@ fn any_scope_applies_unconditional_forbid() {
             class_of("datacenters"),
         )
         .unwrap_err();
-    assert_eq!(denial.to_string(), "datacenters.drain is forbidden by policy 1");
     assert_eq!(
-        policies.authorize_any_scope("li", &operator, Action::DataCentersDrain, "units", class_of("units")),
+        denial.to_string(),
+        "datacenters.drain is forbidden by policy 1"
+    );
+    assert_eq!(
+        policies.authorize_any_scope(
+            "li",
+            &operator,
+            Action::DataCentersDrain,
+            "units",
+            class_of("units")
+        ),
         Ok(())
     );
 }
@@ -351,7 +521,10 @@ fn errors_have_line_and_column() {
             "// 禁止\npermit (principal, action, resource)\nwhen { \"省\" = resource.kind };",
             "line 3, column 8: ",
         ),
-        ("permit (principal, action, resource);\nforbid (principal, action, resource", "line 2, column "),
+        (
+            "permit (principal, action, resource);\nforbid (principal, action, resource",
+            "line 2, column ",
+        ),
         (
             "\nforbid (principal in Role::\"operater\", action, resource);",
             "line 2, column 22: for policy `1`",
@@ -364,7 +537,10 @@ fn errors_have_line_and_column() {
             "@id(\"x\") forbid (principal, action, resource) when { resource.zone == \"x\" };",
             "line 1, column 54: ",
         ),
-        ("\nforbid (principal == ?principal, action, resource);", "line 2, column 1: "),
+        (
+            "\nforbid (principal == ?principal, action, resource);",
+            "line 2, column 1: ",
+        ),
     ];
     for (custom, expected) in cases {
         let reason = Policies::with_custom(custom).unwrap_err().to_string();
@@ -377,17 +553,30 @@ fn errors_have_line_and_column() {
 fn deep_policies_do_not_overflow_stack() {
     let operator = grants(["operator"]);
     let nested = |depth| {
-        let condition = format!("{}false{}", "[".repeat(depth), "].contains(true)".repeat(depth));
-        Policies::with_custom(&format!("forbid (principal, action, resource) when {{ {condition} }};"))
+        let condition = format!(
+            "{}false{}",
+            "[".repeat(depth),
+            "].contains(true)".repeat(depth)
+        );
+        Policies::with_custom(&format!(
+            "forbid (principal, action, resource) when {{ {condition} }};"
+        ))
     };
     let chained = |length| {
         let condition = "resource.name == \"x\" || ".repeat(length);
-        Policies::with_custom(&format!("forbid (principal, action, resource) when {{ {condition} false }};"))
+        Policies::with_custom(&format!(
+            "forbid (principal, action, resource) when {{ {condition} false }};"
+        ))
     };
     for policies in [nested(30), chained(90)] {
         let policies = policies.unwrap();
         assert_eq!(
-            policies.authorize("li", &operator, Action::DataCentersDrain, &of_kind("datacenters")),
+            policies.authorize(
+                "li",
+                &operator,
+                Action::DataCentersDrain,
+                &of_kind("datacenters")
+            ),
             Ok(())
         );
         assert_eq!(
@@ -415,10 +604,18 @@ fn evaluation_error_denies() {
         );
         let policies = Policies::with_custom(&custom).unwrap();
         let denial = policies
-            .authorize("li", &operator, Action::DataCentersDrain, &of_kind("datacenters"))
+            .authorize(
+                "li",
+                &operator,
+                Action::DataCentersDrain,
+                &of_kind("datacenters"),
+            )
             .unwrap_err();
         assert!(denial.to_string().contains("overflow"), "{denial}");
-        assert_eq!(policies.authorize("li", &operator, Action::StoreCompact, &Object::default()), Ok(()));
+        assert_eq!(
+            policies.authorize("li", &operator, Action::StoreCompact, &Object::default()),
+            Ok(())
+        );
     }
 }
 
@@ -438,10 +635,16 @@ fn fail_closed_permits_only_self_service() {
     for action in Action::ALL.iter().copied() {
         let decision = policies.authorize("li", &all_roles, action, &Object::default());
         let reason = format!("{action} is denied: line 7 cannot be read");
-        let expected = if self_service.contains(&action) { Ok(()) } else { Err(reason) };
+        let expected = if self_service.contains(&action) {
+            Ok(())
+        } else {
+            Err(reason)
+        };
         assert_eq!(decision.map_err(|denial| denial.to_string()), expected);
         assert_eq!(
-            policies.authorize_any_scope("li", &all_roles, action, "", class_of("")).is_ok(),
+            policies
+                .authorize_any_scope("li", &all_roles, action, "", class_of(""))
+                .is_ok(),
             self_service.contains(&action)
         );
     }
@@ -449,7 +652,11 @@ fn fail_closed_permits_only_self_service() {
 
 #[test]
 fn requests_conform_to_schema() {
-    let full = Object { zone: Some("x".to_owned()), tenant: Some("y".to_owned()), ..unit(["chengdu-1"]) };
+    let full = Object {
+        zone: Some("x".to_owned()),
+        tenant: Some("y".to_owned()),
+        ..unit(["chengdu-1"])
+    };
     let all_roles = Role::ALL.into();
     for object in [full, Object::default()] {
         let user = schema::user("li", &all_roles, &all_roles);
@@ -458,7 +665,14 @@ fn requests_conform_to_schema() {
         Entities::from_entities([user, object], Some(&schema::SCHEMA)).unwrap();
         for action in schema::SCHEMA.actions() {
             let (user, object) = uids.clone();
-            Request::new(user, action.clone(), object, Context::empty(), Some(&schema::SCHEMA)).unwrap();
+            Request::new(
+                user,
+                action.clone(),
+                object,
+                Context::empty(),
+                Some(&schema::SCHEMA),
+            )
+            .unwrap();
         }
     }
     assert_eq!(schema::SCHEMA.actions().count(), Action::ALL.len());

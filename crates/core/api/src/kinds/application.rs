@@ -44,18 +44,35 @@ impl Kind for ApplicationSpec {
         ("Port", "/spec/port"),
         ("Updated", "/status/conditions/0/status"),
     ];
-    const RELATED: &'static [&'static str] =
-        &[DataCenterSpec::PLURAL, Self::PLURAL, UnitSpec::PLURAL, ApiSpec::PLURAL];
+    const RELATED: &'static [&'static str] = &[
+        DataCenterSpec::PLURAL,
+        Self::PLURAL,
+        UnitSpec::PLURAL,
+        ApiSpec::PLURAL,
+    ];
     const ACCESS: AccessClass = AccessClass::Workload;
     // These run code as the platform's user, who can read the CA key, or determine which tokens are issued and accepted.
     const PRIVILEGED_FIELDS: &'static [&'static str] = &["sdk", "auth", "hooks", "reports", "dns"];
     const DELETABLE_IF_CORRUPT: bool = true;
 
     fn initial_status(&self, _now: Timestamp) -> ApplicationStatus {
-        let instances = DataCenterInstances { serving: InstanceSet { revision: 1, first: 0 }, idle: None };
+        let instances = DataCenterInstances {
+            serving: InstanceSet {
+                revision: 1,
+                first: 0,
+            },
+            idle: None,
+        };
         ApplicationStatus {
-            revisions: vec![InstanceRevision { number: 1, template: self.template() }],
-            data_centers: self.data_centers.iter().map(|dc| (dc.clone(), instances)).collect(),
+            revisions: vec![InstanceRevision {
+                number: 1,
+                template: self.template(),
+            }],
+            data_centers: self
+                .data_centers
+                .iter()
+                .map(|dc| (dc.clone(), instances))
+                .collect(),
             ..ApplicationStatus::default()
         }
     }
@@ -68,25 +85,40 @@ impl Kind for ApplicationSpec {
     ) {
         let (name, spec) = (new.name(), &new.spec);
         if RESERVED_NAMES.split(' ').any(|reserved| reserved == name) {
-            errors.add("metadata.name", format!("`{name}` is a reserved name; use for example `my-{name}`"));
+            errors.add(
+                "metadata.name",
+                format!("`{name}` is a reserved name; use for example `my-{name}`"),
+            );
         }
-        if let Some(prefix) = RESERVED_PREFIXES.iter().find(|prefix| name.starts_with(**prefix)) {
+        if let Some(prefix) = RESERVED_PREFIXES
+            .iter()
+            .find(|prefix| name.starts_with(**prefix))
+        {
             errors.add(
                 "metadata.name",
                 format!("the prefix `{prefix}` is reserved for the platform's processes"),
             );
         }
-        let is_taken =
-            others.get::<UnitSpec>(name).is_some_and(|unit| unit.spec.application.as_str() != name);
+        let is_taken = others
+            .get::<UnitSpec>(name)
+            .is_some_and(|unit| unit.spec.application.as_str() != name);
         errors.require(
             !(spec.database && is_taken),
             "spec.database",
             format!("another application has a unit named {name}"),
         );
-        errors.length("spec.owner", spec.owner.as_ref().map_or(1, String::len), 1..=128);
+        errors.length(
+            "spec.owner",
+            spec.owner.as_ref().map_or(1, String::len),
+            1..=128,
+        );
         validate_command(spec, errors);
         validate_sidecar_fields(spec, errors);
-        errors.require(old.is_none_or(|old| old.spec.sdk == spec.sdk), "spec.sdk", "cannot change");
+        errors.require(
+            old.is_none_or(|old| old.spec.sdk == spec.sdk),
+            "spec.sdk",
+            "cannot change",
+        );
         errors.require(
             old.is_none_or(|old| old.spec.environment == spec.environment),
             "spec.environment",
@@ -97,8 +129,14 @@ impl Kind for ApplicationSpec {
         validate_routes(&spec.routes, errors);
         validate_shared_routes(spec, others, errors);
         errors.nested("spec.auth", spec.auth.iter().flat_map(AuthSpec::validate));
-        errors.nested("spec.hooks", spec.hooks.iter().flat_map(HooksSpec::validate));
-        errors.nested("spec.reports", spec.reports.iter().flat_map(ReportsSpec::validate));
+        errors.nested(
+            "spec.hooks",
+            spec.hooks.iter().flat_map(HooksSpec::validate),
+        );
+        errors.nested(
+            "spec.reports",
+            spec.reports.iter().flat_map(ReportsSpec::validate),
+        );
         if let Some(dns) = &spec.dns {
             validate_dns(dns, others, errors);
         }
@@ -110,14 +148,28 @@ impl Kind for ApplicationSpec {
             );
             errors.add("spec.slo.threshold_ms", message);
         }
-        errors.require(!spec.data_centers.is_empty(), "spec.data_centers", "must not be empty");
+        errors.require(
+            !spec.data_centers.is_empty(),
+            "spec.data_centers",
+            "must not be empty",
+        );
         errors.range("spec.instances", spec.instances, 1..=INSTANCES_MAX.into());
-        errors.range("spec.port", spec.port, 1024..=u64::from(u16::MAX - 2 * INSTANCES_MAX - 1));
+        errors.range(
+            "spec.port",
+            spec.port,
+            1024..=u64::from(u16::MAX - 2 * INSTANCES_MAX - 1),
+        );
         validate_ports(spec, others, errors);
-        for unit in others.list::<UnitSpec>().iter().filter(|unit| unit.spec.application.as_str() == name) {
+        for unit in others
+            .list::<UnitSpec>()
+            .iter()
+            .filter(|unit| unit.spec.application.as_str() == name)
+        {
             let missing = join(unit.spec.replicas.difference(&spec.data_centers));
-            let message =
-                format!("{} has replicas in {missing}, so the application must run there", unit.name());
+            let message = format!(
+                "{} has replicas in {missing}, so the application must run there",
+                unit.name()
+            );
             errors.require(missing.is_empty(), "spec.data_centers", message);
         }
     }
@@ -138,9 +190,20 @@ impl Kind for ApplicationSpec {
 /// Instances share each host's address with its gateway, its databases and the instances of other applications.
 fn validate_ports(spec: &ApplicationSpec, others: &ResourceSet, errors: &mut FieldErrors) {
     let (field, ports) = ("spec.port", spec.ports());
-    errors.check(field, ports.clone().try_for_each(|port| HostSpec::check_port(port, 0)));
+    errors.check(
+        field,
+        ports
+            .clone()
+            .try_for_each(|port| HostSpec::check_port(port, 0)),
+    );
     let mut overlap = |name: &str| {
-        errors.add(field, format!("the instance ports from {} overlap those of {name}", spec.port));
+        errors.add(
+            field,
+            format!(
+                "the instance ports from {} overlap those of {name}",
+                spec.port
+            ),
+        );
     };
     for other in others.list::<ApplicationSpec>() {
         let overlaps = ports.start < other.spec.ports().end && other.spec.port < ports.end;
@@ -154,7 +217,11 @@ fn validate_ports(spec: &ApplicationSpec, others: &ResourceSet, errors: &mut Fie
             overlap(unit.name());
         }
     }
-    for dc in spec.data_centers.iter().filter_map(|dc| others.get::<DataCenterSpec>(dc.as_str())) {
+    for dc in spec
+        .data_centers
+        .iter()
+        .filter_map(|dc| others.get::<DataCenterSpec>(dc.as_str()))
+    {
         if ports.contains(&dc.spec.gateway.port) {
             overlap(&format!("the gateway of {}", dc.name()));
         }
@@ -162,8 +229,17 @@ fn validate_ports(spec: &ApplicationSpec, others: &ResourceSet, errors: &mut Fie
 }
 
 fn validate_command(spec: &ApplicationSpec, errors: &mut FieldErrors) {
-    errors.require(!spec.command.is_empty(), "spec.command", "must not be empty");
-    let mut words = spec.args.iter().chain(spec.env.keys()).chain(spec.env.values()).chain([&spec.command]);
+    errors.require(
+        !spec.command.is_empty(),
+        "spec.command",
+        "must not be empty",
+    );
+    let mut words = spec
+        .args
+        .iter()
+        .chain(spec.env.keys())
+        .chain(spec.env.values())
+        .chain([&spec.command]);
     errors.require(
         words.all(|word| !word.contains('\0')),
         "spec",
@@ -189,37 +265,54 @@ fn validate_sidecar_fields(spec: &ApplicationSpec, errors: &mut FieldErrors) {
         ("spec.files", !spec.files.is_empty()),
         ("spec.probe", spec.probe.is_some()),
         ("spec.metrics", spec.metrics.is_some()),
-        ("spec.memory_mib", spec.memory_mib.is_some() && spec.image.is_none()),
+        (
+            "spec.memory_mib",
+            spec.memory_mib.is_some() && spec.image.is_none(),
+        ),
         ("spec.services", !spec.services.is_empty()),
         ("spec.cache", spec.cache.is_some()),
         ("spec.jobs", !spec.jobs.is_empty()),
         ("spec.autoscale", spec.autoscale.is_some()),
     ] {
-        errors.require(!(spec.sdk && is_set), field, "does not apply to an application on the SDK");
+        errors.require(
+            !(spec.sdk && is_set),
+            field,
+            "does not apply to an application on the SDK",
+        );
     }
     for path in spec.files.keys() {
-        let is_inside = !path.contains('\0') && path.split('/').all(|part| !matches!(part, "" | "." | ".."));
+        let is_inside =
+            !path.contains('\0') && path.split('/').all(|part| !matches!(part, "" | "." | ".."));
         errors.require(
             is_inside,
             "spec.files",
             format!("{path:?} is not a relative path without `.` and `..`"),
         );
     }
-    let is_path = |path: &String| path.starts_with('/') && path.bytes().all(|byte| byte.is_ascii_graphic());
+    let is_path =
+        |path: &String| path.starts_with('/') && path.bytes().all(|byte| byte.is_ascii_graphic());
     for (field, path) in [("spec.probe", &spec.probe), ("spec.metrics", &spec.metrics)] {
-        errors.require(path.as_ref().is_none_or(is_path), field, "must be a URL path, such as /health");
+        errors.require(
+            path.as_ref().is_none_or(is_path),
+            field,
+            "must be a URL path, such as /health",
+        );
     }
     errors.length("spec.services", spec.services.len(), 0..=ROUTES_MAX);
     errors.length("spec.jobs", spec.jobs.len(), 0..=ROUTES_MAX);
     for (index, job) in spec.jobs.iter().enumerate().take(ROUTES_MAX) {
-        let is_unique = spec.jobs[..index].iter().all(|other| other.path != job.path);
+        let is_unique = spec.jobs[..index]
+            .iter()
+            .all(|other| other.path != job.path);
         errors.require(
             is_path(&job.path) && is_unique,
             &format!("spec.jobs[{index}].path"),
             "must be a URL path of its own",
         );
-        errors
-            .check(&format!("spec.jobs[{index}].schedule"), job.next_after(Timestamp::UNIX_EPOCH).map(drop));
+        errors.check(
+            &format!("spec.jobs[{index}].schedule"),
+            job.next_after(Timestamp::UNIX_EPOCH).map(drop),
+        );
     }
     errors.require(
         serde_json::json!(spec.template()).to_string().len() <= TEMPLATE_BYTES_MAX,
@@ -232,14 +325,30 @@ fn validate_resources(spec: &ApplicationSpec, others: &ResourceSet, errors: &mut
     for (field, value, min) in [
         ("spec.memory_mib", spec.memory_mib, 16),
         ("spec.cpu_millis", spec.cpu_millis, 10),
-        ("spec.cache.memory_mib", spec.cache.map(|cache| cache.memory_mib), 4),
+        (
+            "spec.cache.memory_mib",
+            spec.cache.map(|cache| cache.memory_mib),
+            4,
+        ),
     ] {
         errors.range(field, value.map_or(min, u64::from), min..=1 << 20);
     }
     if let Some(autoscale) = spec.autoscale {
-        errors.range("spec.autoscale.min", autoscale.min, 1..=autoscale.max.into());
-        errors.range("spec.autoscale.max", autoscale.max, 1..=INSTANCES_MAX.into());
-        let lowest = autoscale.cpu_millis.into_iter().chain(autoscale.requests_per_second).min();
+        errors.range(
+            "spec.autoscale.min",
+            autoscale.min,
+            1..=autoscale.max.into(),
+        );
+        errors.range(
+            "spec.autoscale.max",
+            autoscale.max,
+            1..=INSTANCES_MAX.into(),
+        );
+        let lowest = autoscale
+            .cpu_millis
+            .into_iter()
+            .chain(autoscale.requests_per_second)
+            .min();
         errors.require(
             lowest > Some(0),
             "spec.autoscale",
@@ -253,7 +362,11 @@ fn validate_resources(spec: &ApplicationSpec, others: &ResourceSet, errors: &mut
         "spec.image",
         "must be an image reference, such as registry.example/shop:1.2",
     );
-    for dc in spec.data_centers.iter().filter_map(|dc| others.get::<DataCenterSpec>(dc.as_str())) {
+    for dc in spec
+        .data_centers
+        .iter()
+        .filter_map(|dc| others.get::<DataCenterSpec>(dc.as_str()))
+    {
         errors.require(
             dc.spec.kubernetes.is_some(),
             "spec.image",
@@ -267,10 +380,15 @@ fn validate_hostnames(application: &Application, others: &ResourceSet, errors: &
     errors.length(field, hostnames.len(), 0..=8);
     for hostname in hostnames.iter().filter(|name| *name != ANY_HOST).take(8) {
         errors.check(field, check_hostname(hostname, application.name(), others));
-        if let Some(api) =
-            others.list::<ApiSpec>().iter().find(|api| api.spec.hostname.as_ref() == Some(hostname))
+        if let Some(api) = others
+            .list::<ApiSpec>()
+            .iter()
+            .find(|api| api.spec.hostname.as_ref() == Some(hostname))
         {
-            errors.add(field, format!("{hostname} requires API keys for {}", api.name()));
+            errors.add(
+                field,
+                format!("{hostname} requires API keys for {}", api.name()),
+            );
         }
     }
 }
@@ -281,11 +399,18 @@ fn validate_shared_routes(spec: &ApplicationSpec, others: &ResourceSet, errors: 
         return;
     }
 
-    let is_below = |inner: &str, outer: &str| inner == outer || outer != "/" && inner.starts_with(outer);
-    for other in others.list::<ApplicationSpec>().iter().filter(|other| other.spec.shares_default_host()) {
+    let is_below =
+        |inner: &str, outer: &str| inner == outer || outer != "/" && inner.starts_with(outer);
+    for other in others
+        .list::<ApplicationSpec>()
+        .iter()
+        .filter(|other| other.spec.shares_default_host())
+    {
         for (index, RouteRule { prefix, .. }) in spec.routes.iter().enumerate().take(ROUTES_MAX) {
             let mut taken = other.spec.routes.iter().map(|rule| &rule.prefix);
-            if let Some(taken) = taken.find(|taken| is_below(prefix, taken) || is_below(taken, prefix)) {
+            if let Some(taken) =
+                taken.find(|taken| is_below(prefix, taken) || is_below(taken, prefix))
+            {
                 errors.add(
                     &format!("spec.routes[{index}].prefix"),
                     format!("{prefix} overlaps {taken}, a route of {}; use another prefix, or a hostname of its own", other.name()),
@@ -297,15 +422,35 @@ fn validate_shared_routes(spec: &ApplicationSpec, others: &ResourceSet, errors: 
 
 fn validate_routes(routes: &[RouteRule], errors: &mut FieldErrors) {
     errors.length("spec.routes", routes.len(), 0..=ROUTES_MAX);
-    for (index, RouteRule { prefix, key, limits, aliases, .. }) in routes.iter().enumerate().take(ROUTES_MAX)
+    for (
+        index,
+        RouteRule {
+            prefix,
+            key,
+            limits,
+            aliases,
+            ..
+        },
+    ) in routes.iter().enumerate().take(ROUTES_MAX)
     {
         let field = |name| format!("spec.routes[{index}].{name}");
         let limits = limits.unwrap_or_default();
-        errors.range(&field("limits.timeout_s"), limits.timeout_s.unwrap_or(1), 1..=3_600);
-        errors.range(&field("limits.idle_timeout_s"), limits.idle_timeout_s.unwrap_or(1), 1..=86_400);
+        errors.range(
+            &field("limits.timeout_s"),
+            limits.timeout_s.unwrap_or(1),
+            1..=3_600,
+        );
+        errors.range(
+            &field("limits.idle_timeout_s"),
+            limits.idle_timeout_s.unwrap_or(1),
+            1..=86_400,
+        );
         if !prefix.starts_with('/') {
             errors.add(&field("prefix"), format!("{prefix:?} must start with '/'"));
-        } else if let Some(earlier) = routes[..index].iter().find(|rule| prefix.starts_with(&rule.prefix)) {
+        } else if let Some(earlier) = routes[..index]
+            .iter()
+            .find(|rule| prefix.starts_with(&rule.prefix))
+        {
             let message = format!(
                 "`{prefix}` is unreachable because `{}` matches first; put the longer prefix first",
                 earlier.prefix
@@ -313,9 +458,18 @@ fn validate_routes(routes: &[RouteRule], errors: &mut FieldErrors) {
             errors.add(&field("prefix"), message);
         }
         if *aliases {
-            let is_numeric = matches!(key, KeySource::Segment { form: KeyForm::Numeric { .. } });
+            let is_numeric = matches!(
+                key,
+                KeySource::Segment {
+                    form: KeyForm::Numeric { .. }
+                }
+            );
             let is_lookup = |rule: &RouteRule| {
-                rule.prefix == ALIASES_PATH && rule.key == KeySource::Segment { form: KeyForm::Hash }
+                rule.prefix == ALIASES_PATH
+                    && rule.key
+                        == KeySource::Segment {
+                            form: KeyForm::Hash,
+                        }
             };
             errors.require(
                 is_numeric && routes.iter().any(is_lookup),
@@ -324,9 +478,15 @@ fn validate_routes(routes: &[RouteRule], errors: &mut FieldErrors) {
             );
         }
         if let KeySource::Header { name, .. } = key
-            && (name.is_empty() || !name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-')))
+            && (name.is_empty()
+                || !name
+                    .bytes()
+                    .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-')))
         {
-            errors.add(&field("key.name"), format!("{name:?} is not a header name of a-z, 0-9 and '-'"));
+            errors.add(
+                &field("key.name"),
+                format!("{name:?} is not a header name of a-z, 0-9 and '-'"),
+            );
         }
         if let KeySource::Header { form, .. } | KeySource::Segment { form } = key
             && let KeyForm::Numeric { length, .. } = form
@@ -338,25 +498,51 @@ fn validate_routes(routes: &[RouteRule], errors: &mut FieldErrors) {
 
 fn validate_dns(dns: &DnsSpec, others: &ResourceSet, errors: &mut FieldErrors) {
     errors.nested("spec.dns", dns.validate());
-    for other in others.list::<ApplicationSpec>().iter().filter(|other| other.spec.dns.is_some()) {
+    for other in others
+        .list::<ApplicationSpec>()
+        .iter()
+        .filter(|other| other.spec.dns.is_some())
+    {
         errors.add(
             "spec.dns",
-            format!("only one application can have DNS names, and {} has them", other.name()),
+            format!(
+                "only one application can have DNS names, and {} has them",
+                other.name()
+            ),
         );
     }
     let data_centers = others.list::<DataCenterSpec>();
-    let regions: Vec<&str> = data_centers.iter().map(|dc| dc.spec.region.as_str()).collect();
-    for region in dns.regions.keys().filter(|region| !regions.contains(&region.as_str())) {
+    let regions: Vec<&str> = data_centers
+        .iter()
+        .map(|dc| dc.spec.region.as_str())
+        .collect();
+    for region in dns
+        .regions
+        .keys()
+        .filter(|region| !regions.contains(&region.as_str()))
+    {
         let hint = suggestion(region.as_str(), regions.iter().copied());
-        errors
-            .add(&format!("spec.dns.regions.{region}"), format!("region {region} has no data center{hint}"));
+        errors.add(
+            &format!("spec.dns.regions.{region}"),
+            format!("region {region} has no data center{hint}"),
+        );
     }
     let (field, port) = ("spec.dns.port", dns.port);
     errors.check(field, HostSpec::check_port(port, 0));
     if let Some(dc) = data_centers.iter().find(|dc| dc.spec.gateway.port == port) {
-        errors.add(field, format!("{port} is used by the gateway of {}", dc.name()));
+        errors.add(
+            field,
+            format!("{port} is used by the gateway of {}", dc.name()),
+        );
     }
-    if let Some(unit) = others.list::<UnitSpec>().iter().find(|unit| unit.spec.port == Some(port)) {
-        errors.add(field, format!("{port} is used by the database of {}", unit.name()));
+    if let Some(unit) = others
+        .list::<UnitSpec>()
+        .iter()
+        .find(|unit| unit.spec.port == Some(port))
+    {
+        errors.add(
+            field,
+            format!("{port} is used by the database of {}", unit.name()),
+        );
     }
 }

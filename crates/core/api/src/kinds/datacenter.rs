@@ -26,8 +26,12 @@ impl Kind for DataCenterSpec {
         ("Gateway port", "/spec/gateway/port"),
         ("Drained by", "/status/drained/requested_by"),
     ];
-    const RELATED: &'static [&'static str] =
-        &[Self::PLURAL, HostSpec::PLURAL, ApplicationSpec::PLURAL, UnitSpec::PLURAL];
+    const RELATED: &'static [&'static str] = &[
+        Self::PLURAL,
+        HostSpec::PLURAL,
+        ApplicationSpec::PLURAL,
+        UnitSpec::PLURAL,
+    ];
     // A kubeconfig can run commands on the hosts, and the sidecar holds the applications' keys.
     const PRIVILEGED_FIELDS: &'static [&'static str] = &["kubernetes"];
     const ACCESS: AccessClass = AccessClass::Platform;
@@ -38,7 +42,12 @@ impl Kind for DataCenterSpec {
     }
 
     fn set_defaults(&mut self) {
-        let TelemetrySpec { metrics, logs, traces, .. } = &mut self.telemetry;
+        let TelemetrySpec {
+            metrics,
+            logs,
+            traces,
+            ..
+        } = &mut self.telemetry;
         let base_urls = [
             metrics.as_mut().and_then(|metrics| metrics.query.as_mut()),
             logs.as_mut().map(|logs| &mut logs.loki),
@@ -49,26 +58,47 @@ impl Kind for DataCenterSpec {
         }
     }
 
-    fn validate(new: &DataCenter, old: Option<&DataCenter>, others: &ResourceSet, errors: &mut FieldErrors) {
+    fn validate(
+        new: &DataCenter,
+        old: Option<&DataCenter>,
+        others: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
         let (network, port) = (new.spec.network, new.spec.gateway.port);
         validate_gateway(&new.spec.gateway, errors);
         validate_telemetry(&new.spec.telemetry, errors);
-        for other in others.list::<Self>().iter().filter(|other| network.overlaps(other.spec.network)) {
+        for other in others
+            .list::<Self>()
+            .iter()
+            .filter(|other| network.overlaps(other.spec.network))
+        {
             errors.add(
                 "spec.network",
-                format!("{network} overlaps {} of {}", other.spec.network, other.name()),
+                format!(
+                    "{network} overlaps {} of {}",
+                    other.spec.network,
+                    other.name()
+                ),
             );
         }
         let is_this = |dc: &DcId| dc.as_str() == new.name();
         let mut users = Vec::new();
-        for unit in others.list::<UnitSpec>().iter().filter(|unit| unit.spec.replicas.iter().any(is_this)) {
+        for unit in others
+            .list::<UnitSpec>()
+            .iter()
+            .filter(|unit| unit.spec.replicas.iter().any(is_this))
+        {
             let message = format!("{port} is used by the database of {}", unit.name());
             errors.require(unit.spec.port != Some(port), "spec.gateway.port", message);
             users.push(unit.key());
         }
         for application in others.list::<ApplicationSpec>() {
             let message = format!("{port} is the DNS port of {}", application.name());
-            errors.require(application.spec.dns_port() != Some(port), "spec.gateway.port", message);
+            errors.require(
+                application.spec.dns_port() != Some(port),
+                "spec.gateway.port",
+                message,
+            );
             let message = format!("{port} is used by an instance of {}", application.name());
             let is_local = application.spec.data_centers.iter().any(is_this);
             errors.require(
@@ -76,26 +106,60 @@ impl Kind for DataCenterSpec {
                 "spec.gateway.port",
                 message,
             );
-            users.extend(application.spec.data_centers.iter().any(is_this).then(|| application.key()));
+            users.extend(
+                application
+                    .spec
+                    .data_centers
+                    .iter()
+                    .any(is_this)
+                    .then(|| application.key()),
+            );
         }
-        users.extend(others.list::<HostSpec>().iter().filter(|host| is_this(&host.spec.dc)).map(Host::key));
-        let Some(DataCenter { spec: old, .. }) = old.filter(|_| !users.is_empty()) else { return };
-        let in_use =
-            |value: &dyn Display| format!("cannot change from {value} while in use by {}", join(&users));
+        users.extend(
+            others
+                .list::<HostSpec>()
+                .iter()
+                .filter(|host| is_this(&host.spec.dc))
+                .map(Host::key),
+        );
+        let Some(DataCenter { spec: old, .. }) = old.filter(|_| !users.is_empty()) else {
+            return;
+        };
+        let in_use = |value: &dyn Display| {
+            format!(
+                "cannot change from {value} while in use by {}",
+                join(&users)
+            )
+        };
         errors.require(old.network == network, "spec.network", in_use(&old.network));
-        errors.require(old.region == new.spec.region, "spec.region", in_use(&old.region));
+        errors.require(
+            old.region == new.spec.region,
+            "spec.region",
+            in_use(&old.region),
+        );
     }
 
     fn scope(resource: &DataCenter) -> Scope {
-        Scope { data_centers: DcId::new(resource.name()).into_iter().collect(), ..Scope::default() }
+        Scope {
+            data_centers: DcId::new(resource.name()).into_iter().collect(),
+            ..Scope::default()
+        }
     }
 }
 
 fn validate_gateway(gateway: &GatewaySpec, errors: &mut FieldErrors) {
     errors.check("spec.gateway.port", HostSpec::check_port(gateway.port, 1));
-    errors.range("spec.gateway.threads", gateway.threads, 1..=GATEWAY_THREADS_MAX);
+    errors.range(
+        "spec.gateway.threads",
+        gateway.threads,
+        1..=GATEWAY_THREADS_MAX,
+    );
     let field = "spec.gateway.certificates";
-    for file in gateway.certificates.iter().filter(|file| !file.starts_with('/') || file.contains('\0')) {
+    for file in gateway
+        .certificates
+        .iter()
+        .filter(|file| !file.starts_with('/') || file.contains('\0'))
+    {
         errors.add(field, format!("{file:?} must be an absolute path"));
     }
     if gateway.plain_http && !gateway.certificates.is_empty() {
@@ -104,26 +168,53 @@ fn validate_gateway(gateway: &GatewaySpec, errors: &mut FieldErrors) {
 }
 
 fn validate_telemetry(telemetry: &TelemetrySpec, errors: &mut FieldErrors) {
-    let TelemetrySpec { metrics, logs, traces, alerts, mail } = telemetry;
+    let TelemetrySpec {
+        metrics,
+        logs,
+        traces,
+        alerts,
+        mail,
+    } = telemetry;
     for (field, url) in [
-        ("metrics.remote_write", metrics.as_ref().and_then(|metrics| metrics.remote_write.as_deref())),
-        ("metrics.query", metrics.as_ref().and_then(|metrics| metrics.query.as_deref())),
+        (
+            "metrics.remote_write",
+            metrics
+                .as_ref()
+                .and_then(|metrics| metrics.remote_write.as_deref()),
+        ),
+        (
+            "metrics.query",
+            metrics
+                .as_ref()
+                .and_then(|metrics| metrics.query.as_deref()),
+        ),
         ("logs.loki", logs.as_ref().map(|logs| logs.loki.as_str())),
-        ("traces.otlp", traces.as_ref().map(|traces| traces.otlp.as_str())),
+        (
+            "traces.otlp",
+            traces.as_ref().map(|traces| traces.otlp.as_str()),
+        ),
     ] {
-        errors.check(&format!("spec.telemetry.{field}"), url.map_or(Ok(()), check_url));
+        errors.check(
+            &format!("spec.telemetry.{field}"),
+            url.map_or(Ok(()), check_url),
+        );
     }
     for (severity, receiver) in alerts {
-        let result = match receiver.strip_prefix("mailto:").filter(|_| severity != HEARTBEAT) {
+        let result = match receiver
+            .strip_prefix("mailto:")
+            .filter(|_| severity != HEARTBEAT)
+        {
             _ if !SEVERITIES.contains(&severity.as_str()) => Err(format!(
                 "unknown severity, expected one of {}{}",
                 join(SEVERITIES),
                 suggestion(severity, SEVERITIES)
             )),
-            Some(address) if mail.is_some() || check_email(address).is_err() => check_email(address),
-            Some(_) => {
-                Err("a mailto: receiver needs an SMTP server; add `mail: { server, from }`".to_owned())
+            Some(address) if mail.is_some() || check_email(address).is_err() => {
+                check_email(address)
             }
+            Some(_) => Err(
+                "a mailto: receiver needs an SMTP server; add `mail: { server, from }`".to_owned(),
+            ),
             None => check_url(receiver),
         };
         errors.check(&format!("spec.telemetry.alerts.{severity}"), result);
@@ -134,15 +225,18 @@ fn validate_telemetry(telemetry: &TelemetrySpec, errors: &mut FieldErrors) {
             .rsplit_once(':')
             .is_none_or(|(host, port)| host.is_empty() || port.parse::<u16>().is_err())
         {
-            errors
-                .add("spec.telemetry.mail.server", format!("{:?} is not of the form HOST:PORT", mail.server));
+            errors.add(
+                "spec.telemetry.mail.server",
+                format!("{:?} is not of the form HOST:PORT", mail.server),
+            );
         }
         errors.check("spec.telemetry.mail.from", check_email(&mail.from));
     }
 }
 
 fn check_email(text: &str) -> Result<(), String> {
-    let is_part = |part: &str| !part.is_empty() && !part.contains(|c: char| c.is_whitespace() || c == '@');
+    let is_part =
+        |part: &str| !part.is_empty() && !part.contains(|c: char| c.is_whitespace() || c == '@');
     match text.split_once('@') {
         Some((name, host)) if is_part(name) && is_part(host) => Ok(()),
         _ => Err(format!("{text:?} is not an email address")),

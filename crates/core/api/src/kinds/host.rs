@@ -31,26 +31,51 @@ impl Kind for HostSpec {
     }
 
     fn validate(new: &Host, old: Option<&Host>, others: &ResourceSet, errors: &mut FieldErrors) {
-        let Self { dc, address, control, capacity } = &new.spec;
-        errors.range("spec.capacity.databases", capacity.databases, 0..=DATABASES_MAX);
-        if let Some(network) = others.get::<DataCenterSpec>(dc.as_str()).map(|dc| dc.spec.network) {
+        let Self {
+            dc,
+            address,
+            control,
+            capacity,
+        } = &new.spec;
+        errors.range(
+            "spec.capacity.databases",
+            capacity.databases,
+            0..=DATABASES_MAX,
+        );
+        if let Some(network) = others
+            .get::<DataCenterSpec>(dc.as_str())
+            .map(|dc| dc.spec.network)
+        {
             let message = format!("{address} is not in {network}, the network of {dc}");
             errors.require(network.contains(*address), "spec.address", message);
         }
         for other in others.list::<Self>() {
             let name = other.name();
-            errors.require(other.spec.address != *address, "spec.address", format!("is used by {name}"));
+            errors.require(
+                other.spec.address != *address,
+                "spec.address",
+                format!("is used by {name}"),
+            );
             if *control && other.spec.control && other.spec.dc == *dc {
-                errors.add("spec.control", format!("{name} is the control host of {dc}; remove it first"));
+                errors.add(
+                    "spec.control",
+                    format!("{name} is the control host of {dc}; remove it first"),
+                );
             }
         }
-        let Some(Host { spec: old, .. }) = old else { return };
+        let Some(Host { spec: old, .. }) = old else {
+            return;
+        };
         for (field, is_unchanged) in [
             ("spec.dc", old.dc == *dc),
             ("spec.address", old.address == *address),
             ("spec.control", old.control == *control),
         ] {
-            errors.require(is_unchanged, field, "cannot change; add another host, and remove this one");
+            errors.require(
+                is_unchanged,
+                field,
+                "cannot change; add another host, and remove this one",
+            );
         }
     }
 
@@ -63,10 +88,16 @@ impl Kind for HostSpec {
         if status.joined_at.is_none() || status.phase == HostPhase::Drained {
             return Ok(());
         }
-        Err(format!("{name} is {}; run `dujiang host drain {name}` first", status.phase))
+        Err(format!(
+            "{name} is {}; run `dujiang host drain {name}` first",
+            status.phase
+        ))
     }
 
     fn scope(host: &Host) -> Scope {
-        Scope { data_centers: [host.spec.dc.clone()].into(), ..Scope::default() }
+        Scope {
+            data_centers: [host.spec.dc.clone()].into(),
+            ..Scope::default()
+        }
     }
 }

@@ -48,7 +48,9 @@ mod tests {
         if name == "unit-2" {
             (spec["slots"], spec["port"]) = (json!(["100-199"]), json!(5402));
         }
-        spec.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+        spec.as_object_mut()
+            .unwrap()
+            .extend(changes.as_object().unwrap().clone());
         let input = json!({"kind": kind, "metadata": {"name": name}, "spec": spec});
         let errors = registry().apply(set, &input, Timestamp::UNIX_EPOCH).err();
         errors.iter().flatten().map(ToString::to_string).collect()
@@ -77,7 +79,10 @@ mod tests {
             let errors = apply(&mut set.clone(), kind, name, changes);
             assert_eq!(errors.len(), expected.len(), "{changes}: {errors:?}");
             for (error, prefix) in errors.iter().zip(expected) {
-                assert!(error.starts_with(prefix.as_str().unwrap()), "{changes}: {error}");
+                assert!(
+                    error.starts_with(prefix.as_str().unwrap()),
+                    "{changes}: {error}"
+                );
             }
         }
     }
@@ -128,8 +133,16 @@ mod tests {
         let remove_c = json!({"replicas": ["a", "b"]});
         for (phase, sync_set, case) in [
             ("serving", json!(["b", "c"]), json!([remove_c])),
-            ("serving", json!(["c"]), json!([remove_c, "spec.replicas: no member of the sync set"])),
-            ("electing", json!(["b", "c"]), json!([remove_c, "spec.replicas: the unit is electing"])),
+            (
+                "serving",
+                json!(["c"]),
+                json!([remove_c, "spec.replicas: no member of the sync set"]),
+            ),
+            (
+                "electing",
+                json!(["b", "c"]),
+                json!([remove_c, "spec.replicas: the unit is electing"]),
+            ),
         ] {
             let mut set = platform();
             let mut unit = set.remove("Unit", "unit-1").unwrap();
@@ -142,7 +155,12 @@ mod tests {
 
     #[test]
     fn validates_data_center() {
-        check(&platform(), "DataCenter", "d", &json!([[{}, "spec.network: 127.0.11.0/24 overlaps"]]));
+        check(
+            &platform(),
+            "DataCenter",
+            "d",
+            &json!([[{}, "spec.network: 127.0.11.0/24 overlaps"]]),
+        );
         let cases = json!([
             [{}],
             [{"gateway": {"port": 7200, "threads": 1}}, "spec.gateway.port"],
@@ -172,7 +190,12 @@ mod tests {
         check(&platform(), "Application", "shop", &cases);
         let ports = json!([[{}, "spec.port"], [{"port": 9064}, "spec.port"], [{"port": 9065}], [{"port": 65535}, "spec.port"]]);
         check(&platform(), "Application", "cards", &ports);
-        check(&platform(), "Application", "postgres", &json!([[{"port": 9100}, "metadata.name"]]));
+        check(
+            &platform(),
+            "Application",
+            "postgres",
+            &json!([[{"port": 9100}, "metadata.name"]]),
+        );
     }
 
     #[test]
@@ -180,13 +203,25 @@ mod tests {
         let registry = registry();
         for kind in registry.iter() {
             let (name, schema) = (&kind.info.kind, kind.json_schema());
-            let spec = schema.pointer(&schema["properties"]["spec"]["$ref"].as_str().unwrap()[1..]).unwrap();
-            assert_eq!(spec["additionalProperties"], false, "{name} must deny unknown fields");
+            let spec = schema
+                .pointer(&schema["properties"]["spec"]["$ref"].as_str().unwrap()[1..])
+                .unwrap();
+            assert_eq!(
+                spec["additionalProperties"], false,
+                "{name} must deny unknown fields"
+            );
             assert!(
-                kind.privileged_fields.iter().all(|field| spec["properties"].get(field).is_some()),
+                kind.privileged_fields
+                    .iter()
+                    .all(|field| spec["properties"].get(field).is_some()),
                 "{name}"
             );
-            assert!(kind.related.iter().all(|plural| registry.get(plural).is_some()), "{name}");
+            assert!(
+                kind.related
+                    .iter()
+                    .all(|plural| registry.get(plural).is_some()),
+                "{name}"
+            );
             assert!(!kind.info.description.is_empty(), "{name}");
         }
     }

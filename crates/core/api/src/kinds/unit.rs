@@ -12,7 +12,8 @@ use crate::unit::{
 };
 use crate::validation::{join, suggestion};
 use crate::{
-    AccessClass, DcId, Epoch, FieldErrors, Kind, Reference, ResourceSet, Scope, Slot, SlotRange, parameters,
+    AccessClass, DcId, Epoch, FieldErrors, Kind, Reference, ResourceSet, Scope, Slot, SlotRange,
+    parameters,
 };
 
 /// Each replica costs the primary a WAL sender and a base backup.
@@ -45,13 +46,20 @@ impl Kind for UnitSpec {
 
     fn initial_status(&self, now: Timestamp) -> UnitStatus {
         let required_acks = u8::from(self.durability == Durability::Synchronous);
-        let set = SyncSet { members: BTreeSet::new(), required_acks };
+        let set = SyncSet {
+            members: BTreeSet::new(),
+            required_acks,
+        };
         UnitStatus {
             epoch: Epoch(1),
             home: self.home.clone(),
             phase: Phase::Initializing,
             timing: TimingProfile::default(),
-            claims: vec![Claim { epoch: Epoch(1), primary: self.home.clone(), set }],
+            claims: vec![Claim {
+                epoch: Epoch(1),
+                primary: self.home.clone(),
+                set,
+            }],
             placement: BTreeMap::new(),
             unproven_epoch: None,
             rebuild: None,
@@ -76,7 +84,11 @@ impl Kind for UnitSpec {
             validate_slots(spec, &units, errors);
         }
         validate_port(spec, &units, others, errors);
-        errors.range("spec.buffers_mb", spec.buffers_mb, BUFFERS_MB_MIN.into()..=u16::MAX.into());
+        errors.range(
+            "spec.buffers_mb",
+            spec.buffers_mb,
+            BUFFERS_MB_MIN.into()..=u16::MAX.into(),
+        );
         parameters::validate("spec.parameters", &spec.parameters, errors);
         if let Some(version) = &spec.version {
             errors.check("spec.version", parameters::major_version(version).map(drop));
@@ -87,17 +99,28 @@ impl Kind for UnitSpec {
     }
 
     fn references(unit: &Unit) -> Vec<Reference> {
-        let replicas =
-            unit.spec.replicas.iter().map(|dc| Reference::to::<DataCenterSpec>("spec.replicas", dc));
-        let hosts =
-            unit.status.placement.values().map(|it| Reference::to::<HostSpec>("status.placement", &it.host));
+        let replicas = unit
+            .spec
+            .replicas
+            .iter()
+            .map(|dc| Reference::to::<DataCenterSpec>("spec.replicas", dc));
+        let hosts = unit
+            .status
+            .placement
+            .values()
+            .map(|it| Reference::to::<HostSpec>("status.placement", &it.host));
         let repository = unit.spec.backup_repository.iter();
         replicas
             .chain(hosts)
             .chain(
-                repository.map(|name| Reference::to::<BackupRepositorySpec>("spec.backup_repository", name)),
+                repository.map(|name| {
+                    Reference::to::<BackupRepositorySpec>("spec.backup_repository", name)
+                }),
             )
-            .chain([Reference::to::<ApplicationSpec>("spec.application", &unit.spec.application)])
+            .chain([Reference::to::<ApplicationSpec>(
+                "spec.application",
+                &unit.spec.application,
+            )])
             .collect()
     }
 
@@ -124,16 +147,31 @@ impl Kind for UnitSpec {
 
     fn scope(unit: &Unit) -> Scope {
         let application = Some(unit.spec.application.clone());
-        Scope { data_centers: [unit.status.home.clone()].into(), application, ..Scope::default() }
+        Scope {
+            data_centers: [unit.status.home.clone()].into(),
+            application,
+            ..Scope::default()
+        }
     }
 }
 
 fn validate_replicas(spec: &UnitSpec, others: &ResourceSet, errors: &mut FieldErrors) {
-    let UnitSpec { application, home, replicas, .. } = spec;
+    let UnitSpec {
+        application,
+        home,
+        replicas,
+        ..
+    } = spec;
     errors.length("spec.replicas", replicas.len(), 1..=REPLICAS_MAX);
     if !replicas.contains(home) {
         let hint = suggestion(home.as_str(), replicas.iter().map(DcId::as_str));
-        errors.add("spec.home", format!("{home} is not one of the replicas ({}){hint}", join(replicas)));
+        errors.add(
+            "spec.home",
+            format!(
+                "{home} is not one of the replicas ({}){hint}",
+                join(replicas)
+            ),
+        );
     }
     if spec.durability == Durability::Synchronous && replicas.len() == 1 {
         errors.add(
@@ -142,7 +180,11 @@ fn validate_replicas(spec: &UnitSpec, others: &ResourceSet, errors: &mut FieldEr
         );
     }
     if spec.failure_domain == FailureDomain::Region {
-        let region = |dc: &DcId| others.get::<DataCenterSpec>(dc.as_str()).map(|dc| dc.spec.region);
+        let region = |dc: &DcId| {
+            others
+                .get::<DataCenterSpec>(dc.as_str())
+                .map(|dc| dc.spec.region)
+        };
         let regions: BTreeSet<_> = replicas.iter().filter_map(region).collect();
         errors.require(
             spec.durability == Durability::Synchronous && regions.len() > 1,
@@ -162,36 +204,69 @@ fn validate_replicas(spec: &UnitSpec, others: &ResourceSet, errors: &mut FieldEr
 
 fn validate_slots(spec: &UnitSpec, units: &[Unit], errors: &mut FieldErrors) {
     errors.length("spec.slots", spec.slots.len(), 1..=SLOT_RANGES_MAX);
-    let siblings = units.iter().filter(|unit| unit.spec.application == spec.application);
+    let siblings = units
+        .iter()
+        .filter(|unit| unit.spec.application == spec.application);
     for (index, range) in spec.slots.iter().enumerate().take(SLOT_RANGES_MAX) {
-        let owners = siblings.clone().map(|unit| (unit.name(), &unit.spec.slots[..]));
+        let owners = siblings
+            .clone()
+            .map(|unit| (unit.name(), &unit.spec.slots[..]));
         for (owner, ranges) in owners.chain([("the same unit", &spec.slots[..index])]) {
-            if let Some(other) =
-                ranges.iter().find(|other| range.first <= other.last && other.first <= range.last)
+            if let Some(other) = ranges
+                .iter()
+                .find(|other| range.first <= other.last && other.first <= range.last)
             {
-                errors.add(&format!("spec.slots[{index}]"), format!("{range} overlaps {other} of {owner}"));
+                errors.add(
+                    &format!("spec.slots[{index}]"),
+                    format!("{range} overlaps {other} of {owner}"),
+                );
             }
         }
     }
 }
 
 fn validate_port(spec: &UnitSpec, units: &[Unit], others: &ResourceSet, errors: &mut FieldErrors) {
-    let (field, Some(port)) = ("spec.port", spec.port) else { return };
+    let (field, Some(port)) = ("spec.port", spec.port) else {
+        return;
+    };
     errors.check(field, HostSpec::check_port(port, 1024));
-    let gateway_port = |dc: &DcId| others.get::<DataCenterSpec>(dc.as_str()).map(|dc| dc.spec.gateway.port);
-    let gateways = join(spec.replicas.iter().filter(|dc| gateway_port(dc) == Some(port)));
-    errors.require(gateways.is_empty(), field, format!("{port} is used by the gateway of {gateways}"));
-    for unit in units
-        .iter()
-        .filter(|unit| unit.spec.port == spec.port && !unit.spec.replicas.is_disjoint(&spec.replicas))
-    {
-        errors.add(field, format!("{port} is used by the database of {}", unit.name()));
+    let gateway_port = |dc: &DcId| {
+        others
+            .get::<DataCenterSpec>(dc.as_str())
+            .map(|dc| dc.spec.gateway.port)
+    };
+    let gateways = join(
+        spec.replicas
+            .iter()
+            .filter(|dc| gateway_port(dc) == Some(port)),
+    );
+    errors.require(
+        gateways.is_empty(),
+        field,
+        format!("{port} is used by the gateway of {gateways}"),
+    );
+    for unit in units.iter().filter(|unit| {
+        unit.spec.port == spec.port && !unit.spec.replicas.is_disjoint(&spec.replicas)
+    }) {
+        errors.add(
+            field,
+            format!("{port} is used by the database of {}", unit.name()),
+        );
     }
     for application in others.list::<ApplicationSpec>() {
         let (name, other) = (application.name(), &application.spec);
-        errors.require(other.dns_port() != Some(port), field, format!("{port} is the DNS port of {name}"));
-        let is_taken = other.ports().contains(&port) && !other.data_centers.is_disjoint(&spec.replicas);
-        errors.require(!is_taken, field, format!("{port} is used by an instance of {name}"));
+        errors.require(
+            other.dns_port() != Some(port),
+            field,
+            format!("{port} is the DNS port of {name}"),
+        );
+        let is_taken =
+            other.ports().contains(&port) && !other.data_centers.is_disjoint(&spec.replicas);
+        errors.require(
+            !is_taken,
+            field,
+            format!("{port} is used by an instance of {name}"),
+        );
     }
 }
 
@@ -200,13 +275,19 @@ fn validate_update(unit: &Unit, new: &UnitSpec, errors: &mut FieldErrors) {
     if old.application != new.application {
         errors.add(
             "spec.application",
-            format!("cannot change from {}, which owns the database", old.application),
+            format!(
+                "cannot change from {}, which owns the database",
+                old.application
+            ),
         );
     }
     if old.home != new.home && new.home != *home {
         errors.add(
             "spec.home",
-            format!("cannot change to {} while the unit is in {home}; move it first", new.home),
+            format!(
+                "cannot change to {} while the unit is in {home}; move it first",
+                new.home
+            ),
         );
     }
     errors.require(
@@ -214,11 +295,19 @@ fn validate_update(unit: &Unit, new: &UnitSpec, errors: &mut FieldErrors) {
         "spec.version",
         "cannot change; run `dujiang db upgrade` first",
     );
-    let port = old.port.map_or_else(|| "an allocated port".to_owned(), |port| port.to_string());
-    errors.require(old.port == new.port, "spec.port", format!("cannot change from {port} after creation"));
+    let port = old
+        .port
+        .map_or_else(|| "an allocated port".to_owned(), |port| port.to_string());
+    errors.require(
+        old.port == new.port,
+        "spec.port",
+        format!("cannot change from {port} after creation"),
+    );
     if !new.replicas.contains(home) {
-        errors
-            .add("spec.replicas", format!("{home} is the unit's home; move it before removing that replica"));
+        errors.add(
+            "spec.replicas",
+            format!("{home} is the unit's home; move it before removing that replica"),
+        );
     }
     errors.require(
         old.slots == new.slots || !(old.slots.is_empty() || unit.status.link().is_some()),
@@ -227,13 +316,22 @@ fn validate_update(unit: &Unit, new: &UnitSpec, errors: &mut FieldErrors) {
     );
     let ranges = &new.slots[..new.slots.len().min(SLOT_RANGES_MAX)];
     let is_kept = |slot| ranges.iter().any(|range| range.contains(slot));
-    let is_covered =
-        |range: &SlotRange| (range.first.get()..=range.last.get()).filter_map(Slot::new).all(is_kept);
+    let is_covered = |range: &SlotRange| {
+        (range.first.get()..=range.last.get())
+            .filter_map(Slot::new)
+            .all(is_kept)
+    };
     if let Some(range) = old.slots.iter().find(|range| !is_covered(range)) {
-        errors.add("spec.slots", format!("no slot of {range} can be removed; its data would be unreachable"));
+        errors.add(
+            "spec.slots",
+            format!("no slot of {range} can be removed; its data would be unreachable"),
+        );
     }
     if !old.replicas.is_subset(&new.replicas) {
-        errors.check("spec.replicas", check_replica_removal(&unit.status, &new.replicas));
+        errors.check(
+            "spec.replicas",
+            check_replica_removal(&unit.status, &new.replicas),
+        );
     }
 }
 

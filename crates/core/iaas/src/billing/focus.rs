@@ -79,27 +79,55 @@ fn time(second: i64) -> Timestamp {
 impl Export<'_> {
     /// Emits a row per charge until `now`. With an invoice, rows for its corrections and rounding follow, so that
     /// `BilledCost` sums to its total.
-    pub fn rows(&self, tariff: &Tariff, intervals: &[Interval], now: i64, mut emit: impl FnMut(Row)) {
+    pub fn rows(
+        &self,
+        tariff: &Tariff,
+        intervals: &[Interval],
+        now: i64,
+        mut emit: impl FnMut(Row),
+    ) {
         let month = self.month.seconds();
         let (window, mut remainder) = (month.start..month.end.min(now), Decimal(0));
-        for charge in intervals.iter().flat_map(|interval| tariff.charges(interval, &window)) {
+        for charge in intervals
+            .iter()
+            .flat_map(|interval| tariff.charges(interval, &window))
+        {
             remainder = remainder - charge.cost();
             emit(self.usage(tariff, &charge));
         }
         let Some(invoice) = self.invoice else { return };
         for adjustment in invoice.spec.adjustments.values() {
-            let description = format!("Correction of {}: {}", adjustment.invoice, adjustment.reason);
+            let description = format!(
+                "Correction of {}: {}",
+                adjustment.invoice, adjustment.reason
+            );
             emit(Row {
                 charge_class: Some("Correction"),
                 ..self.row(tariff, adjustment.amount.into(), description, &month)
             });
         }
-        remainder += invoice.spec.lines.iter().map(|line| Decimal::from(line.amount)).sum();
-        emit(self.row(tariff, remainder, "Rounding of invoice lines".to_owned(), &month));
+        remainder += invoice
+            .spec
+            .lines
+            .iter()
+            .map(|line| Decimal::from(line.amount))
+            .sum();
+        emit(self.row(
+            tariff,
+            remainder,
+            "Rounding of invoice lines".to_owned(),
+            &month,
+        ));
     }
 
     /// An adjustment.
-    fn row(&self, tariff: &Tariff, cost: Decimal, charge_description: String, period: &Range<i64>) -> Row {
+    fn row(
+        &self,
+        tariff: &Tariff,
+        cost: Decimal,
+        charge_description: String,
+        period: &Range<i64>,
+    ) -> Row {
         let (month, provider) = (self.month.seconds(), self.provider.to_owned());
         // The FinOps validator accepts only ASCII here.
         let account_name = Some(self.display).filter(|name| !name.is_empty() && name.is_ascii());
@@ -132,7 +160,12 @@ impl Export<'_> {
     }
 
     fn usage(&self, tariff: &Tariff, charge: &Charge) -> Row {
-        let (Interval { resource, scope, .. }, meter) = (charge.interval, charge.meter);
+        let (
+            Interval {
+                resource, scope, ..
+            },
+            meter,
+        ) = (charge.interval, charge.meter);
         let (plural, name) = resource.split_once('/').unwrap_or_default();
         let (service_category, service_name, service_subcategory) = match meter {
             Meter::Cpu | Meter::Memory => ("Compute", "Machines", "Virtual Machines"),
@@ -140,7 +173,8 @@ impl Export<'_> {
             Meter::Instance => ("Compute", "Applications", "Other (Compute)"),
             Meter::Database => ("Databases", "Unit databases", "Relational Databases"),
         };
-        let environment = Some(scope.clone()).filter(|scope| tenancy::is_within(scope, self.tenant));
+        let environment =
+            Some(scope.clone()).filter(|scope| tenancy::is_within(scope, self.tenant));
         Row {
             charge_category: "Usage",
             charge_frequency: "Usage-Based",
@@ -163,7 +197,12 @@ impl Export<'_> {
             sub_account_type: environment.as_ref().map(|_| "Environment"),
             sub_account_id: environment.clone(),
             sub_account_name: environment,
-            ..self.row(tariff, charge.cost(), format!("{meter} of {resource}"), &charge.period)
+            ..self.row(
+                tariff,
+                charge.cost(),
+                format!("{meter} of {resource}"),
+                &charge.period,
+            )
         }
     }
 }

@@ -44,7 +44,13 @@ impl Interval {
 
     /// Its store key.
     pub fn key(&self) -> String {
-        format!("{}{}/{}/{}", Self::PREFIX, self.payer, self.resource, self.start)
+        format!(
+            "{}{}/{}/{}",
+            Self::PREFIX,
+            self.payer,
+            self.resource,
+            self.start
+        )
     }
 }
 
@@ -57,7 +63,9 @@ pub struct BillingClock {
 impl BillingClock {
     /// Starts at the wall clock, or at the stored time of the previous term if the wall clock is behind that.
     pub fn start(wall: Timestamp, stored_s: i64) -> Self {
-        Self { anchor_ms: wall.as_millisecond().max(stored_s.saturating_mul(1000)) }
+        Self {
+            anchor_ms: wall.as_millisecond().max(stored_s.saturating_mul(1000)),
+        }
     }
 
     /// The billing time in seconds, `elapsed_ms` after the start.
@@ -87,15 +95,33 @@ struct Usage {
 
 fn current_usage(inventory: &Inventory) -> BTreeMap<(String, String), Usage> {
     let mut all = BTreeMap::new();
-    let mut add = |payer: &str, resource: String, scope: &str, quantities: &[(Meter, u64)], since| {
-        let quantities = quantities.iter().copied().filter(|(_, quantity)| *quantity > 0).collect();
-        all.insert((payer.to_owned(), resource), Usage { scope: scope.to_owned(), quantities, since });
-    };
+    let mut add =
+        |payer: &str, resource: String, scope: &str, quantities: &[(Meter, u64)], since| {
+            let quantities = quantities
+                .iter()
+                .copied()
+                .filter(|(_, quantity)| *quantity > 0)
+                .collect();
+            all.insert(
+                (payer.to_owned(), resource),
+                Usage {
+                    scope: scope.to_owned(),
+                    quantities,
+                    since,
+                },
+            );
+        };
     for (plural, metadata, status) in inventory.workloads() {
         let (name, deleted_at) = (&metadata.name, inventory.deleted_at(metadata));
-        let used = status.provisioned.filter(|_| deleted_at.is_none()).unwrap_or_default();
-        let quantities =
-            [(Meter::Cpu, used.cpu), (Meter::Memory, used.memory_mib), (Meter::Storage, used.storage_gib)];
+        let used = status
+            .provisioned
+            .filter(|_| deleted_at.is_none())
+            .unwrap_or_default();
+        let quantities = [
+            (Meter::Cpu, used.cpu),
+            (Meter::Memory, used.memory_mib),
+            (Meter::Storage, used.storage_gib),
+        ];
         let scope = tenancy::environment(name).unwrap_or_default();
         add(
             tenancy::tenant(name),
@@ -110,20 +136,46 @@ fn current_usage(inventory: &Inventory) -> BTreeMap<(String, String), Usage> {
             .tenants
             .iter()
             .filter_map(|(tenant, it)| Some((tenant.as_str(), *it.spec.shares.get(name)?)));
-        let mut shares: Vec<(&str, u64)> = shares.map(|(tenant, percent)| (tenant, percent.into())).collect();
-        let owner = application.spec.environment.as_deref().map_or(UNALLOCATED, tenancy::tenant);
+        let mut shares: Vec<(&str, u64)> = shares
+            .map(|(tenant, percent)| (tenant, percent.into()))
+            .collect();
+        let owner = application
+            .spec
+            .environment
+            .as_deref()
+            .map_or(UNALLOCATED, tenancy::tenant);
         shares.retain(|(tenant, _)| *tenant != owner);
-        shares.push((owner, 100_u64.saturating_sub(shares.iter().map(|(_, percent)| percent).sum())));
+        shares.push((
+            owner,
+            100_u64.saturating_sub(shares.iter().map(|(_, percent)| percent).sum()),
+        ));
         let (scope, spec) = (ApplicationSpec::key(name), &application.spec);
-        let instances =
-            if spec.suspended { 0 } else { u64::from(spec.instances) * inventory.host_count(spec) };
+        let instances = if spec.suspended {
+            0
+        } else {
+            u64::from(spec.instances) * inventory.host_count(spec)
+        };
         for (payer, percent) in shares {
-            add(payer, scope.clone(), &scope, &[(Meter::Instance, instances * percent)], None);
-            for (unit_name, unit) in
-                inventory.units.iter().filter(|(_, unit)| unit.spec.application.as_str() == name)
+            add(
+                payer,
+                scope.clone(),
+                &scope,
+                &[(Meter::Instance, instances * percent)],
+                None,
+            );
+            for (unit_name, unit) in inventory
+                .units
+                .iter()
+                .filter(|(_, unit)| unit.spec.application.as_str() == name)
             {
                 let replicas = unit.spec.replicas.len() as u64;
-                add(payer, UnitSpec::key(unit_name), &scope, &[(Meter::Database, replicas * percent)], None);
+                add(
+                    payer,
+                    UnitSpec::key(unit_name),
+                    &scope,
+                    &[(Meter::Database, replicas * percent)],
+                    None,
+                );
             }
         }
     }
@@ -142,8 +194,13 @@ pub struct Transition {
 impl Transition {
     /// The store writes: an interval to put under each key, or `None` to delete it.
     pub fn writes(&self) -> BTreeMap<String, Option<&Interval>> {
-        let closed = self.closed.iter().map(|it| (it.key(), Some(it).filter(|it| it.end > Some(it.start))));
-        closed.chain(self.opened.iter().map(|it| (it.key(), Some(it)))).collect()
+        let closed = self
+            .closed
+            .iter()
+            .map(|it| (it.key(), Some(it).filter(|it| it.end > Some(it.start))));
+        closed
+            .chain(self.opened.iter().map(|it| (it.key(), Some(it))))
+            .collect()
     }
 }
 
@@ -155,7 +212,15 @@ impl Metering {
     /// Resumes from the stored intervals.
     pub fn resume(stored: impl IntoIterator<Item = Interval>) -> Self {
         let open = stored.into_iter().filter(|interval| interval.end.is_none());
-        Self(open.map(|interval| ((interval.payer.clone(), interval.resource.clone()), interval)).collect())
+        Self(
+            open.map(|interval| {
+                (
+                    (interval.payer.clone(), interval.resource.clone()),
+                    interval,
+                )
+            })
+            .collect(),
+        )
     }
 
     /// Compares the open intervals with the inventory. If the result cannot be stored, resume from the store.
@@ -171,13 +236,28 @@ impl Metering {
             current.entry(key.clone()).or_insert_with(gone);
         }
         let mut transitions = Vec::new();
-        for (key, Usage { scope, quantities, since }) in current {
-            if self.0.get(&key).map_or(quantities.is_empty(), |open| open.quantities == quantities) {
+        for (
+            key,
+            Usage {
+                scope,
+                quantities,
+                since,
+            },
+        ) in current
+        {
+            if self
+                .0
+                .get(&key)
+                .map_or(quantities.is_empty(), |open| open.quantities == quantities)
+            {
                 continue;
             }
             let age = since.map_or(0, |since| time.wall.as_second() - since.as_second());
             let at = (time.now - age).min(time.now).max(time.previous);
-            let closed = self.0.remove(&key).map(|open| Interval { end: Some(at), ..open });
+            let closed = self.0.remove(&key).map(|open| Interval {
+                end: Some(at),
+                ..open
+            });
             let opened = (!quantities.is_empty()).then(|| {
                 let interval = Interval {
                     payer: key.0.clone(),

@@ -13,7 +13,9 @@ const DAY_S: i64 = 86_400;
 
 /// The day that contains a Unix time.
 pub(super) fn day_of(second: i64) -> Date {
-    OFFSET.to_datetime(Timestamp::from_second(second).unwrap_or_default()).date()
+    OFFSET
+        .to_datetime(Timestamp::from_second(second).unwrap_or_default())
+        .date()
 }
 
 /// The Unix time at which the day after `second` begins.
@@ -38,7 +40,10 @@ impl Month {
 
     /// Its Unix times.
     pub fn seconds(self) -> Range<i64> {
-        let start = OFFSET.to_timestamp(self.0.into()).unwrap_or_default().as_second();
+        let start = OFFSET
+            .to_timestamp(self.0.into())
+            .unwrap_or_default()
+            .as_second();
         start..start + i64::from(self.0.days_in_month()) * DAY_S
     }
 }
@@ -53,8 +58,11 @@ impl FromStr for Month {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let date =
-            format!("{text}-01").parse::<Date>().ok().filter(|date| (2000..3000).contains(&date.year()));
-        date.map(Self).ok_or_else(|| format!("{text:?} is not a month such as 2026-11"))
+        let date = format!("{text}-01")
+            .parse::<Date>()
+            .ok()
+            .filter(|date| (2000..3000).contains(&date.year()));
+        date.map(Self)
+            .ok_or_else(|| format!("{text:?} is not a month such as 2026-11"))
     }
 }

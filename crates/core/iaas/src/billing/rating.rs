@@ -40,7 +40,12 @@ pub struct Charge<'a> {
 impl Charge<'_> {
     /// The hourly price.
     pub fn price(&self) -> Decimal {
-        self.price_list.spec.prices.get(&self.meter).copied().unwrap_or_default()
+        self.price_list
+            .spec
+            .prices
+            .get(&self.meter)
+            .copied()
+            .unwrap_or_default()
     }
 
     /// The usage in priced units, such as GiB-hours.
@@ -54,7 +59,8 @@ impl Charge<'_> {
     }
 
     fn at_rate(&self, hourly: Decimal, period: &Range<i64>) -> Decimal {
-        let cumulative = |second: i64| hourly.0 * i128::from(second) / (HOUR_S * self.meter.divisor());
+        let cumulative =
+            |second: i64| hourly.0 * i128::from(second) / (HOUR_S * self.meter.divisor());
         Decimal(self.units * (cumulative(period.end) - cumulative(period.start)))
     }
 }
@@ -82,18 +88,26 @@ impl Tariff {
         interval: &'a Interval,
         window: &Range<i64>,
     ) -> impl Iterator<Item = Charge<'a>> + use<'a> {
-        let (start, end) =
-            (interval.start.max(window.start), interval.end.unwrap_or(i64::MAX).min(window.end));
+        let (start, end) = (
+            interval.start.max(window.start),
+            interval.end.unwrap_or(i64::MAX).min(window.end),
+        );
         self.0.iter().enumerate().flat_map(move |(index, list)| {
-            let until = self.0.get(index + 1).map_or(i64::MAX, |next| next.spec.effective_from.as_second());
+            let until = self
+                .0
+                .get(index + 1)
+                .map_or(i64::MAX, |next| next.spec.effective_from.as_second());
             let period = start.max(list.spec.effective_from.as_second())..end.min(until);
-            let charges = interval.quantities.iter().map(move |(&meter, &units)| Charge {
-                interval,
-                meter,
-                price_list: list,
-                period: period.clone(),
-                units: units.into(),
-            });
+            let charges = interval
+                .quantities
+                .iter()
+                .map(move |(&meter, &units)| Charge {
+                    interval,
+                    meter,
+                    price_list: list,
+                    period: period.clone(),
+                    units: units.into(),
+                });
             charges.filter(|charge| !charge.period.is_empty())
         })
     }
@@ -101,10 +115,22 @@ impl Tariff {
     /// Sums the costs of intervals within a window.
     pub fn report(&self, intervals: &[Interval], window: &Range<i64>) -> CostReport {
         let time = |second| Timestamp::from_second(second).unwrap_or_default();
-        let (from, to, currency) = (time(window.start), time(window.end), self.currency().to_owned());
-        let mut report = CostReport { from, to, currency, ..CostReport::default() };
+        let (from, to, currency) = (
+            time(window.start),
+            time(window.end),
+            self.currency().to_owned(),
+        );
+        let mut report = CostReport {
+            from,
+            to,
+            currency,
+            ..CostReport::default()
+        };
         let mut days: BTreeMap<i64, BTreeMap<Meter, Decimal>> = BTreeMap::new();
-        for charge in intervals.iter().flat_map(|interval| self.charges(interval, window)) {
+        for charge in intervals
+            .iter()
+            .flat_map(|interval| self.charges(interval, window))
+        {
             let (Interval { payer, scope, .. }, cost) = (charge.interval, charge.cost());
             report.total += cost;
             if payer == UNALLOCATED {
@@ -118,29 +144,45 @@ impl Tariff {
             while start < charge.period.end {
                 let midnight = next_midnight(start);
                 let cost = charge.at_rate(price, &(start..midnight.min(charge.period.end)));
-                *days.entry(midnight).or_default().entry(charge.meter).or_default() += cost;
+                *days
+                    .entry(midnight)
+                    .or_default()
+                    .entry(charge.meter)
+                    .or_default() += cost;
                 start = midnight;
             }
         }
-        report.days =
-            days.into_iter().map(|(midnight, costs)| (day_of(midnight - 1).to_string(), costs)).collect();
+        report.days = days
+            .into_iter()
+            .map(|(midnight, costs)| (day_of(midnight - 1).to_string(), costs))
+            .collect();
         report
     }
 
     /// The cost of running `allocation` at the prices in effect; `None` if there are none.
     pub fn estimate(&self, allocation: Allocation, now: Timestamp) -> Option<Estimate> {
-        let list = self.0.iter().rfind(|list| list.spec.effective_from <= now)?;
+        let list = self
+            .0
+            .iter()
+            .rfind(|list| list.spec.effective_from <= now)?;
         let quantities = [
             (Meter::Cpu, allocation.cpu),
             (Meter::Memory, allocation.memory_mib),
             (Meter::Storage, allocation.storage_gib),
         ];
         let cost = |(meter, units): (Meter, u64)| {
-            Some(Decimal(list.spec.prices.get(&meter)?.0 * i128::from(units) / meter.divisor()))
+            Some(Decimal(
+                list.spec.prices.get(&meter)?.0 * i128::from(units) / meter.divisor(),
+            ))
         };
         let hourly: Decimal = quantities.into_iter().filter_map(cost).sum();
         let (currency, price_list) = (list.spec.currency.clone(), list.name().to_owned());
-        Some(Estimate { currency, price_list, hourly, monthly: Decimal(hourly.0 * MONTH_HOURS).round() })
+        Some(Estimate {
+            currency,
+            price_list,
+            hourly,
+            monthly: Decimal(hourly.0 * MONTH_HOURS).round(),
+        })
     }
 
     /// The invoice for one tenant's intervals in a month that has ended; `None` if there is nothing to bill.
@@ -151,29 +193,41 @@ impl Tariff {
         adjustments: BTreeMap<String, AdjustmentSpec>,
     ) -> Option<InvoiceSpec> {
         let (mut sums, window) = (BTreeMap::new(), month.seconds());
-        for charge in intervals.iter().flat_map(|interval| self.charges(interval, &window)) {
-            let key =
-                (charge.interval.scope.as_str(), charge.meter, charge.price_list.name(), charge.price());
+        for charge in intervals
+            .iter()
+            .flat_map(|interval| self.charges(interval, &window))
+        {
+            let key = (
+                charge.interval.scope.as_str(),
+                charge.meter,
+                charge.price_list.name(),
+                charge.price(),
+            );
             // Whole unit-seconds keep the sum exact, so that the amount can be recomputed.
             *sums.entry(key).or_insert(0) +=
                 charge.units * i128::from(charge.period.end - charge.period.start);
         }
-        let line =
-            |((scope, meter, price_list, price), unit_seconds): ((&str, Meter, &str, Decimal), i128)| {
-                let times = |rate: Decimal| Decimal(rate.0 * unit_seconds / (HOUR_S * meter.divisor()));
-                let (scope, price_list) = (scope.to_owned(), price_list.to_owned());
-                InvoiceLine {
-                    scope,
-                    meter,
-                    price_list,
-                    quantity: times(Decimal::ONE),
-                    price,
-                    amount: times(price).round(),
-                }
-            };
+        let line = |((scope, meter, price_list, price), unit_seconds): (
+            (&str, Meter, &str, Decimal),
+            i128,
+        )| {
+            let times = |rate: Decimal| Decimal(rate.0 * unit_seconds / (HOUR_S * meter.divisor()));
+            let (scope, price_list) = (scope.to_owned(), price_list.to_owned());
+            InvoiceLine {
+                scope,
+                meter,
+                price_list,
+                quantity: times(Decimal::ONE),
+                price,
+                amount: times(price).round(),
+            }
+        };
         let lines: Vec<InvoiceLine> = sums.into_iter().map(line).collect();
-        let total =
-            lines.iter().map(|line| line.amount).chain(adjustments.values().map(|it| it.amount)).sum();
+        let total = lines
+            .iter()
+            .map(|line| line.amount)
+            .chain(adjustments.values().map(|it| it.amount))
+            .sum();
         let (month, currency) = (month.to_string(), self.currency().to_owned());
         (!lines.is_empty() || !adjustments.is_empty()).then_some(InvoiceSpec {
             month,

@@ -53,7 +53,12 @@ impl Kind for ZoneSpec {
         Empty {}
     }
 
-    fn validate(new: &Object<Self>, _: Option<&Object<Self>>, _: &ResourceSet, errors: &mut FieldErrors) {
+    fn validate(
+        new: &Object<Self>,
+        _: Option<&Object<Self>>,
+        _: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
         errors.require(
             ZONES.contains(&new.name()),
             "metadata.name",
@@ -62,9 +67,18 @@ impl Kind for ZoneSpec {
     }
 
     fn references(zone: &Object<Self>) -> Vec<Reference> {
-        let flavors = zone.spec.flavors.iter().map(|name| Reference::to::<FlavorSpec>("spec.flavors", name));
+        let flavors = zone
+            .spec
+            .flavors
+            .iter()
+            .map(|name| Reference::to::<FlavorSpec>("spec.flavors", name));
         flavors
-            .chain(zone.spec.images.iter().map(|name| Reference::to::<ImageSpec>("spec.images", name)))
+            .chain(
+                zone.spec
+                    .images
+                    .iter()
+                    .map(|name| Reference::to::<ImageSpec>("spec.images", name)),
+            )
             .collect()
     }
 }
@@ -99,15 +113,23 @@ impl Kind for FlavorSpec {
 
     const KIND: &'static str = "Flavor";
     const PLURAL: &'static str = "flavors";
-    const COLUMNS: &'static [(&'static str, &'static str)] =
-        &[("CPU", "/spec/cpu"), ("Memory MiB", "/spec/memory_mib"), ("Disk GiB", "/spec/disk_gib")];
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("CPU", "/spec/cpu"),
+        ("Memory MiB", "/spec/memory_mib"),
+        ("Disk GiB", "/spec/disk_gib"),
+    ];
     const ACCESS: AccessClass = AccessClass::Catalog;
 
     fn initial_status(&self, _: Timestamp) -> Empty {
         Empty {}
     }
 
-    fn validate(new: &Object<Self>, old: Option<&Object<Self>>, _: &ResourceSet, errors: &mut FieldErrors) {
+    fn validate(
+        new: &Object<Self>,
+        old: Option<&Object<Self>>,
+        _: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
         errors.range("spec.cpu", new.spec.cpu, 1..=1024);
         errors.range("spec.memory_mib", new.spec.memory_mib, 32..=16 << 20);
         errors.range("spec.disk_gib", new.spec.disk_gib, 1..=DISK_GIB_MAX);
@@ -159,9 +181,19 @@ impl Kind for ImageSpec {
         ImageStatus::default()
     }
 
-    fn validate(new: &Object<Self>, old: Option<&Object<Self>>, _: &ResourceSet, errors: &mut FieldErrors) {
+    fn validate(
+        new: &Object<Self>,
+        old: Option<&Object<Self>>,
+        _: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
         validate_text("spec.description", &new.spec.description, errors);
-        validate_unchanged("spec.type", &new.spec.kind, old.map(|old| &old.spec.kind), errors);
+        validate_unchanged(
+            "spec.type",
+            &new.spec.kind,
+            old.map(|old| &old.spec.kind),
+            errors,
+        );
     }
 }
 
@@ -198,7 +230,8 @@ impl Kind for TemplateSpec {
 
     const KIND: &'static str = "Template";
     const PLURAL: &'static str = "templates";
-    const COLUMNS: &'static [(&'static str, &'static str)] = &[("Description", "/spec/description")];
+    const COLUMNS: &'static [(&'static str, &'static str)] =
+        &[("Description", "/spec/description")];
     const RELATED: &'static [&'static str] = &[FlavorSpec::PLURAL, ImageSpec::PLURAL];
     const ACCESS: AccessClass = AccessClass::Catalog;
 
@@ -206,7 +239,12 @@ impl Kind for TemplateSpec {
         Empty {}
     }
 
-    fn validate(new: &Object<Self>, _: Option<&Object<Self>>, _: &ResourceSet, errors: &mut FieldErrors) {
+    fn validate(
+        new: &Object<Self>,
+        _: Option<&Object<Self>>,
+        _: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
         validate_text("spec.description", &new.spec.description, errors);
         // All machines are created in the environment's transaction.
         errors.length("spec.machines", new.spec.machines.len(), 0..=20);
@@ -219,6 +257,11 @@ impl Kind for TemplateSpec {
                 Reference::to::<ImageSpec>("spec.machines", &machine.image),
             ]
         };
-        template.spec.machines.values().flat_map(references).collect()
+        template
+            .spec
+            .machines
+            .values()
+            .flat_map(references)
+            .collect()
     }
 }

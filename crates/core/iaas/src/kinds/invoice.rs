@@ -34,7 +34,13 @@ pub enum Meter {
 
 impl Meter {
     /// Every meter.
-    pub const ALL: [Self; 5] = [Self::Cpu, Self::Memory, Self::Storage, Self::Instance, Self::Database];
+    pub const ALL: [Self; 5] = [
+        Self::Cpu,
+        Self::Memory,
+        Self::Storage,
+        Self::Instance,
+        Self::Database,
+    ];
 
     /// The number of measured units in one priced unit.
     pub fn divisor(self) -> i128 {
@@ -98,12 +104,22 @@ impl Kind for PriceListSpec {
         others: &ResourceSet,
         errors: &mut FieldErrors,
     ) {
-        let Self { effective_from, currency, prices } = &new.spec;
+        let Self {
+            effective_from,
+            currency,
+            prices,
+        } = &new.spec;
         validate_unchanged("spec", &new.spec, old.map(|old| &old.spec), errors);
         let is_code = currency.len() == 3 && currency.bytes().all(|b| b.is_ascii_uppercase());
-        errors.require(is_code, "spec.currency", "must be a three-letter ISO 4217 code");
+        errors.require(
+            is_code,
+            "spec.currency",
+            "must be a three-letter ISO 4217 code",
+        );
         for meter in Meter::ALL {
-            let is_valid = prices.get(&meter).is_some_and(|price| (Decimal(0)..=PRICE_MAX).contains(price));
+            let is_valid = prices
+                .get(&meter)
+                .is_some_and(|price| (Decimal(0)..=PRICE_MAX).contains(price));
             errors.require(
                 is_valid,
                 &format!("spec.prices.{meter}"),
@@ -114,7 +130,11 @@ impl Kind for PriceListSpec {
             let message = format!("must be {}, as in {}", other.spec.currency, other.name());
             errors.require(other.spec.currency == *currency, "spec.currency", message);
             let is_distinct = other.spec.effective_from.as_second() != effective_from.as_second();
-            errors.require(is_distinct, "spec.effective_from", format!("is the same as in {}", other.name()));
+            errors.require(
+                is_distinct,
+                "spec.effective_from",
+                format!("is the same as in {}", other.name()),
+            );
         }
     }
 }
@@ -159,8 +179,11 @@ impl Kind for InvoiceSpec {
 
     const KIND: &'static str = "Invoice";
     const PLURAL: &'static str = "invoices";
-    const COLUMNS: &'static [(&'static str, &'static str)] =
-        &[("Month", "/spec/month"), ("Total", "/spec/total"), ("Currency", "/spec/currency")];
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("Month", "/spec/month"),
+        ("Total", "/spec/total"),
+        ("Currency", "/spec/currency"),
+    ];
     const RELATED: &'static [&'static str] = &[TenantSpec::PLURAL];
     const ACCESS: AccessClass = AccessClass::TenantAccount;
     const WRITABLE: bool = false;
@@ -170,11 +193,17 @@ impl Kind for InvoiceSpec {
     }
 
     fn references(invoice: &Object<Self>) -> Vec<Reference> {
-        vec![Reference::to::<TenantSpec>("metadata.name", tenancy::tenant(invoice.name()))]
+        vec![Reference::to::<TenantSpec>(
+            "metadata.name",
+            tenancy::tenant(invoice.name()),
+        )]
     }
 
     fn check_deletion(invoice: &Object<Self>) -> Result<(), String> {
-        Err(format!("{} is an invoice and cannot be deleted; correct it with an Adjustment", invoice.name()))
+        Err(format!(
+            "{} is an invoice and cannot be deleted; correct it with an Adjustment",
+            invoice.name()
+        ))
     }
 }
 
@@ -203,8 +232,11 @@ impl Kind for AdjustmentSpec {
 
     const KIND: &'static str = "Adjustment";
     const PLURAL: &'static str = "adjustments";
-    const COLUMNS: &'static [(&'static str, &'static str)] =
-        &[("Amount", "/spec/amount"), ("Billed in", "/status/billed_in"), ("Reason", "/spec/reason")];
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("Amount", "/spec/amount"),
+        ("Billed in", "/status/billed_in"),
+        ("Reason", "/spec/reason"),
+    ];
     const RELATED: &'static [&'static str] = &[InvoiceSpec::PLURAL];
     const ACCESS: AccessClass = AccessClass::TenantAccount;
 
@@ -212,22 +244,40 @@ impl Kind for AdjustmentSpec {
         AdjustmentStatus::default()
     }
 
-    fn validate(new: &Object<Self>, old: Option<&Object<Self>>, _: &ResourceSet, errors: &mut FieldErrors) {
+    fn validate(
+        new: &Object<Self>,
+        old: Option<&Object<Self>>,
+        _: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
         let message = format!("must start with {}-", new.spec.invoice);
-        errors.require(tenancy::is_within(new.name(), &new.spec.invoice), "metadata.name", message);
+        errors.require(
+            tenancy::is_within(new.name(), &new.spec.invoice),
+            "metadata.name",
+            message,
+        );
         validate_text("spec.reason", &new.spec.reason, errors);
-        errors.require(!new.spec.reason.trim().is_empty(), "spec.reason", "must not be empty");
+        errors.require(
+            !new.spec.reason.trim().is_empty(),
+            "spec.reason",
+            "must not be empty",
+        );
         validate_unchanged("spec", &new.spec, old.map(|old| &old.spec), errors);
     }
 
     fn references(adjustment: &Object<Self>) -> Vec<Reference> {
-        vec![Reference::to::<InvoiceSpec>("spec.invoice", &adjustment.spec.invoice)]
+        vec![Reference::to::<InvoiceSpec>(
+            "spec.invoice",
+            &adjustment.spec.invoice,
+        )]
     }
 
     fn check_deletion(adjustment: &Object<Self>) -> Result<(), String> {
         let invoice = adjustment.status.billed_in.as_ref();
         invoice.map_or(Ok(()), |invoice| {
-            Err(format!("it is part of {invoice}; reverse it with another Adjustment"))
+            Err(format!(
+                "it is part of {invoice}; reverse it with another Adjustment"
+            ))
         })
     }
 }

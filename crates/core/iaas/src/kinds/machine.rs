@@ -59,7 +59,11 @@ pub struct MachineSpec {
 /// The name of a machine's network.
 pub fn network_of(machine: &Object<MachineSpec>) -> String {
     let environment = tenancy::environment(machine.name()).unwrap_or_default();
-    machine.spec.network.clone().unwrap_or_else(|| format!("{environment}-{DEFAULT_NETWORK}"))
+    machine
+        .spec
+        .network
+        .clone()
+        .unwrap_or_else(|| format!("{environment}-{DEFAULT_NETWORK}"))
 }
 
 impl Kind for MachineSpec {
@@ -92,13 +96,24 @@ impl Kind for MachineSpec {
         let (spec, old) = (&new.spec, old.map(|old| &old.spec));
         validate_in_environment(&new.metadata, others, errors);
         validate_sibling(new.name(), "spec.network", spec.network.as_deref(), errors);
-        validate_text("spec.anti_affinity", spec.anti_affinity.as_deref().unwrap_or_default(), errors);
+        validate_text(
+            "spec.anti_affinity",
+            spec.anti_affinity.as_deref().unwrap_or_default(),
+            errors,
+        );
         let too_long = format!("exceeds {USER_DATA_BYTES_MAX} bytes");
-        errors.require(spec.user_data.len() <= USER_DATA_BYTES_MAX, "spec.user_data", too_long);
+        errors.require(
+            spec.user_data.len() <= USER_DATA_BYTES_MAX,
+            "spec.user_data",
+            too_long,
+        );
         errors.length("spec.ssh_keys", spec.ssh_keys.len(), 0..=16);
         for (index, key) in spec.ssh_keys.iter().enumerate() {
-            let is_public = ["ssh-", "ecdsa-", "sk-"].iter().any(|prefix| key.starts_with(prefix));
-            let is_valid = is_public && key.len() <= SSH_KEY_BYTES_MAX && !key.contains(char::is_control);
+            let is_public = ["ssh-", "ecdsa-", "sk-"]
+                .iter()
+                .any(|prefix| key.starts_with(prefix));
+            let is_valid =
+                is_public && key.len() <= SSH_KEY_BYTES_MAX && !key.contains(char::is_control);
             errors.require(
                 is_valid,
                 &format!("spec.ssh_keys[{index}]"),
@@ -107,9 +122,24 @@ impl Kind for MachineSpec {
         }
         validate_unchanged("spec.image", &spec.image, old.map(|old| &old.image), errors);
         validate_unchanged("spec.type", &spec.kind, old.map(|old| &old.kind), errors);
-        validate_unchanged("spec.network", &spec.network, old.map(|old| &old.network), errors);
-        validate_unchanged("spec.ssh_keys", &spec.ssh_keys, old.map(|old| &old.ssh_keys), errors);
-        validate_unchanged("spec.user_data", &spec.user_data, old.map(|old| &old.user_data), errors);
+        validate_unchanged(
+            "spec.network",
+            &spec.network,
+            old.map(|old| &old.network),
+            errors,
+        );
+        validate_unchanged(
+            "spec.ssh_keys",
+            &spec.ssh_keys,
+            old.map(|old| &old.ssh_keys),
+            errors,
+        );
+        validate_unchanged(
+            "spec.user_data",
+            &spec.user_data,
+            old.map(|old| &old.user_data),
+            errors,
+        );
         validate_unchanged(
             "spec.anti_affinity",
             &spec.anti_affinity,
@@ -120,6 +150,9 @@ impl Kind for MachineSpec {
 
     // The network is checked in admission, which can create the default one.
     fn references(machine: &Object<Self>) -> Vec<Reference> {
-        vec![Reference::to::<FlavorSpec>("spec.flavor", &machine.spec.flavor)]
+        vec![Reference::to::<FlavorSpec>(
+            "spec.flavor",
+            &machine.spec.flavor,
+        )]
     }
 }

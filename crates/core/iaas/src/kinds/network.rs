@@ -32,8 +32,11 @@ impl Kind for NetworkSpec {
     const KIND: &'static str = "VirtualNetwork";
     const PLURAL: &'static str = "networks";
     const SHORT_NAMES: &'static [&'static str] = &["network"];
-    const COLUMNS: &'static [(&'static str, &'static str)] =
-        &[("State", "/status/state"), ("Subnet", "/status/address"), ("Pool", "/status/pool")];
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("State", "/status/state"),
+        ("Subnet", "/status/address"),
+        ("Pool", "/status/pool"),
+    ];
     const RELATED: &'static [&'static str] = &[EnvironmentSpec::PLURAL];
     const ACCESS: AccessClass = AccessClass::TenantWorkload;
 
@@ -87,8 +90,11 @@ impl Kind for ExternalSystemSpec {
         ("Zone", "/metadata/labels/zone"),
         ("Description", "/spec/description"),
     ];
-    const RELATED: &'static [&'static str] =
-        &[EnvironmentSpec::PLURAL, HostSpec::PLURAL, ApplicationSpec::PLURAL];
+    const RELATED: &'static [&'static str] = &[
+        EnvironmentSpec::PLURAL,
+        HostSpec::PLURAL,
+        ApplicationSpec::PLURAL,
+    ];
     // Only the platform's administrators can vouch for who owns an address.
     const ACCESS: AccessClass = AccessClass::TenantAccount;
 
@@ -112,7 +118,9 @@ impl Kind for ExternalSystemSpec {
 }
 
 /// An IP protocol.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum Protocol {
     /// TCP.
@@ -183,11 +191,27 @@ impl Kind for FlowRuleSpec {
     ) {
         validate_in_environment(&new.metadata, others, errors);
         validate_sibling(new.name(), "spec.to", Some(&new.spec.to), errors);
-        errors.check("spec.from", dujiang_api::ids::check_name(&new.spec.from).map_err(|e| e.to_string()));
-        validate_unchanged("spec.from", &new.spec.from, old.map(|old| &old.spec.from), errors);
+        errors.check(
+            "spec.from",
+            dujiang_api::ids::check_name(&new.spec.from).map_err(|e| e.to_string()),
+        );
+        validate_unchanged(
+            "spec.from",
+            &new.spec.from,
+            old.map(|old| &old.spec.from),
+            errors,
+        );
         validate_text("spec.reason", &new.spec.reason, errors);
-        errors.require(!new.spec.reason.trim().is_empty(), "spec.reason", "must not be empty");
+        errors.require(
+            !new.spec.reason.trim().is_empty(),
+            "spec.reason",
+            "must not be empty",
+        );
         errors.length("spec.ports", new.spec.ports.len(), 1..=16);
-        errors.require(!new.spec.ports.contains(&0), "spec.ports", "0 is not a port");
+        errors.require(
+            !new.spec.ports.contains(&0),
+            "spec.ports",
+            "0 is not a port",
+        );
     }
 }

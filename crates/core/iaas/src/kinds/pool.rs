@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use dujiang_api::platform::{DataCenterSpec, Network};
 use dujiang_api::validation::check_url;
-use dujiang_api::{AccessClass, Condition, DcId, FieldErrors, Kind, Object, Reference, ResourceSet, Scope};
+use dujiang_api::{
+    AccessClass, Condition, DcId, FieldErrors, Kind, Object, Reference, ResourceSet, Scope,
+};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -103,7 +105,8 @@ impl Kind for PoolSpec {
         ("CPU capacity", "/status/capacity/cpu"),
         ("Members", "/status/members"),
     ];
-    const RELATED: &'static [&'static str] = &[Self::PLURAL, ZoneSpec::PLURAL, DataCenterSpec::PLURAL];
+    const RELATED: &'static [&'static str] =
+        &[Self::PLURAL, ZoneSpec::PLURAL, DataCenterSpec::PLURAL];
     const ACCESS: AccessClass = AccessClass::Platform;
 
     fn initial_status(&self, _: Timestamp) -> PoolStatus {
@@ -117,11 +120,22 @@ impl Kind for PoolSpec {
         errors: &mut FieldErrors,
     ) {
         let (spec, old) = (&new.spec, old.map(|old| &old.spec));
-        let IncusSpec { url, fingerprint, storage_pool, .. } = &spec.incus;
+        let IncusSpec {
+            url,
+            fingerprint,
+            storage_pool,
+            ..
+        } = &spec.incus;
         errors.check("spec.incus.url", check_url(url));
-        errors.require(url.starts_with("https://"), "spec.incus.url", "must start with https://");
-        let is_hex =
-            fingerprint.len() == 64 && fingerprint.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
+        errors.require(
+            url.starts_with("https://"),
+            "spec.incus.url",
+            "must start with https://",
+        );
+        let is_hex = fingerprint.len() == 64
+            && fingerprint
+                .bytes()
+                .all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
         errors.require(
             is_hex,
             "spec.incus.fingerprint",
@@ -134,7 +148,12 @@ impl Kind for PoolSpec {
         errors.range("spec.share_percent", spec.share_percent, 1..=100);
         errors.range("spec.cpu_overcommit", spec.cpu_overcommit, 1..=32);
         validate_unchanged("spec.zone", &spec.zone, old.map(|old| &old.zone), errors);
-        validate_unchanged("spec.data_center", &spec.data_center, old.map(|old| &old.data_center), errors);
+        validate_unchanged(
+            "spec.data_center",
+            &spec.data_center,
+            old.map(|old| &old.data_center),
+            errors,
+        );
         validate_unchanged(
             "spec.address_range",
             &spec.address_range,
@@ -174,6 +193,9 @@ impl Kind for PoolSpec {
     }
 
     fn scope(pool: &Object<Self>) -> Scope {
-        Scope { data_centers: [pool.spec.data_center.clone()].into(), ..Scope::default() }
+        Scope {
+            data_centers: [pool.spec.data_center.clone()].into(),
+            ..Scope::default()
+        }
     }
 }

@@ -75,17 +75,31 @@ pub fn set_ready(
     reason: impl Into<String>,
     now: Timestamp,
 ) {
-    let since = conditions.first().filter(|old| old.status == status).map_or(now, |old| old.since);
-    *conditions = vec![Condition { kind: READY.to_owned(), status, reason: reason.into(), since }];
+    let since = conditions
+        .first()
+        .filter(|old| old.status == status)
+        .map_or(now, |old| old.since);
+    *conditions = vec![Condition {
+        kind: READY.to_owned(),
+        status,
+        reason: reason.into(),
+        since,
+    }];
 }
 
 /// Whether the `Ready` condition is true.
 pub fn is_ready(conditions: &[Condition]) -> bool {
-    conditions.iter().any(|condition| condition.kind == READY && condition.status == ConditionStatus::True)
+    conditions
+        .iter()
+        .any(|condition| condition.kind == READY && condition.status == ConditionStatus::True)
 }
 
 /// Checks that a new resource is named after an existing environment.
-pub(super) fn validate_in_environment(metadata: &ObjectMeta, others: &ResourceSet, errors: &mut FieldErrors) {
+pub(super) fn validate_in_environment(
+    metadata: &ObjectMeta,
+    others: &ResourceSet,
+    errors: &mut FieldErrors,
+) {
     let message = match tenancy::environment(&metadata.name).filter(|name| *name != metadata.name) {
         None => "must be TENANT-PROJECT-ENV-NAME; see `dujiang get environments`".to_owned(),
         Some(name) if others.document("Environment", name).is_none() => {
@@ -97,10 +111,19 @@ pub(super) fn validate_in_environment(metadata: &ObjectMeta, others: &ResourceSe
 }
 
 /// Checks that a reference stays within the environment of `name`.
-pub(super) fn validate_sibling(name: &str, field: &str, target: Option<&str>, errors: &mut FieldErrors) {
+pub(super) fn validate_sibling(
+    name: &str,
+    field: &str,
+    target: Option<&str>,
+    errors: &mut FieldErrors,
+) {
     let environment = tenancy::environment(name);
     let message = format!("must be in the environment {}", environment.unwrap_or(name));
-    errors.require(target.is_none_or(|target| tenancy::environment(target) == environment), field, message);
+    errors.require(
+        target.is_none_or(|target| tenancy::environment(target) == environment),
+        field,
+        message,
+    );
 }
 
 /// Checks that a field keeps its value.
@@ -110,7 +133,11 @@ pub(super) fn validate_unchanged<T: PartialEq>(
     old: Option<&T>,
     errors: &mut FieldErrors,
 ) {
-    errors.require(old.is_none_or(|old| old == new), field, "cannot change; create a new resource");
+    errors.require(
+        old.is_none_or(|old| old == new),
+        field,
+        "cannot change; create a new resource",
+    );
 }
 
 /// Checks the length of free text.

@@ -24,11 +24,14 @@ pub struct ScopeStatus {
 }
 
 fn validate_name(name: &str, pattern: &str, errors: &mut FieldErrors) {
-    let is_part =
-        |part: &str| part.len() <= PART_LEN_MAX && part.starts_with(|c: char| c.is_ascii_lowercase());
-    let is_valid = name.split('-').count() == pattern.split('-').count() && name.split('-').all(is_part);
-    let message =
-        format!("must be {pattern}, where a part has 1 to {PART_LEN_MAX} letters and digits and no hyphen");
+    let is_part = |part: &str| {
+        part.len() <= PART_LEN_MAX && part.starts_with(|c: char| c.is_ascii_lowercase())
+    };
+    let is_valid =
+        name.split('-').count() == pattern.split('-').count() && name.split('-').all(is_part);
+    let message = format!(
+        "must be {pattern}, where a part has 1 to {PART_LEN_MAX} letters and digits and no hyphen"
+    );
     errors.require(is_valid, "metadata.name", message);
 }
 
@@ -73,17 +76,31 @@ impl Kind for TenantSpec {
         ScopeStatus::default()
     }
 
-    fn validate(new: &Object<Self>, _: Option<&Object<Self>>, _: &ResourceSet, errors: &mut FieldErrors) {
+    fn validate(
+        new: &Object<Self>,
+        _: Option<&Object<Self>>,
+        _: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
         validate_name(new.name(), "TENANT", errors);
         validate_text("spec.display", &new.spec.display, errors);
-        errors.require(new.spec.budget.is_none_or(|budget| budget.0 > 0), "spec.budget", "must be positive");
+        errors.require(
+            new.spec.budget.is_none_or(|budget| budget.0 > 0),
+            "spec.budget",
+            "must be positive",
+        );
         for (application, percent) in &new.spec.shares {
             errors.range(&format!("spec.shares.{application}"), *percent, 1..=100);
         }
     }
 
     fn references(tenant: &Object<Self>) -> Vec<Reference> {
-        tenant.spec.shares.keys().map(|name| Reference::to::<ApplicationSpec>("spec.shares", name)).collect()
+        tenant
+            .spec
+            .shares
+            .keys()
+            .map(|name| Reference::to::<ApplicationSpec>("spec.shares", name))
+            .collect()
     }
 }
 
@@ -117,7 +134,12 @@ impl Kind for ProjectSpec {
         ScopeStatus::default()
     }
 
-    fn validate(new: &Object<Self>, _: Option<&Object<Self>>, _: &ResourceSet, errors: &mut FieldErrors) {
+    fn validate(
+        new: &Object<Self>,
+        _: Option<&Object<Self>>,
+        _: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
         validate_name(new.name(), "TENANT-PROJECT", errors);
         validate_text("spec.display", &new.spec.display, errors);
     }
@@ -173,18 +195,37 @@ impl Kind for EnvironmentSpec {
         errors: &mut FieldErrors,
     ) {
         validate_name(new.name(), "TENANT-PROJECT-ENV", errors);
-        validate_unchanged("spec.zone", &new.spec.zone, old.map(|old| &old.spec.zone), errors);
-        validate_unchanged("spec.template", &new.spec.template, old.map(|old| &old.spec.template), errors);
-        let needs_approval = others.get::<ZoneSpec>(&new.spec.zone).is_some_and(|zone| zone.spec.approval);
+        validate_unchanged(
+            "spec.zone",
+            &new.spec.zone,
+            old.map(|old| &old.spec.zone),
+            errors,
+        );
+        validate_unchanged(
+            "spec.template",
+            &new.spec.template,
+            old.map(|old| &old.spec.template),
+            errors,
+        );
+        let needs_approval = others
+            .get::<ZoneSpec>(&new.spec.zone)
+            .is_some_and(|zone| zone.spec.approval);
         let message = format!(
             "an environment in {} cannot expire, because deletions there need approval",
             new.spec.zone
         );
-        errors.require(new.spec.expires_at.is_none() || !needs_approval, "spec.expires_at", message);
+        errors.require(
+            new.spec.expires_at.is_none() || !needs_approval,
+            "spec.expires_at",
+            message,
+        );
     }
 
     fn references(environment: &Object<Self>) -> Vec<Reference> {
         let zone = Reference::to::<ZoneSpec>("spec.zone", &environment.spec.zone);
-        parent::<ProjectSpec>(environment.name()).into_iter().chain([zone]).collect()
+        parent::<ProjectSpec>(environment.name())
+            .into_iter()
+            .chain([zone])
+            .collect()
     }
 }

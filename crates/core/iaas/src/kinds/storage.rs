@@ -35,7 +35,9 @@ pub struct Attachment {
 impl VolumeSpec {
     /// The machine that mounts it.
     pub fn machine(&self) -> Option<&str> {
-        self.attachment.as_ref().map(|attachment| attachment.machine.as_str())
+        self.attachment
+            .as_ref()
+            .map(|attachment| attachment.machine.as_str())
     }
 }
 
@@ -66,7 +68,12 @@ impl Kind for VolumeSpec {
         errors: &mut FieldErrors,
     ) {
         validate_in_environment(&new.metadata, others, errors);
-        validate_sibling(new.name(), "spec.attachment.machine", new.spec.machine(), errors);
+        validate_sibling(
+            new.name(),
+            "spec.attachment.machine",
+            new.spec.machine(),
+            errors,
+        );
         errors.range(
             "spec.size_gib",
             new.spec.size_gib,
@@ -76,10 +83,14 @@ impl Kind for VolumeSpec {
             let is_part = |part: &str| {
                 !part.is_empty()
                     && !part.starts_with('.')
-                    && part.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
+                    && part
+                        .chars()
+                        .all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
             };
-            let is_valid =
-                path.len() <= 128 && path.strip_prefix('/').is_some_and(|path| path.split('/').all(is_part));
+            let is_valid = path.len() <= 128
+                && path
+                    .strip_prefix('/')
+                    .is_some_and(|path| path.split('/').all(is_part));
             errors.require(
                 is_valid,
                 "spec.attachment.path",
@@ -89,7 +100,10 @@ impl Kind for VolumeSpec {
     }
 
     fn references(volume: &Object<Self>) -> Vec<Reference> {
-        let machine = volume.spec.machine().filter(|_| volume.metadata.deleted_at.is_none());
+        let machine = volume
+            .spec
+            .machine()
+            .filter(|_| volume.metadata.deleted_at.is_none());
         machine
             .map(|name| Reference::to::<MachineSpec>("spec.attachment.machine", name))
             .into_iter()
@@ -114,7 +128,10 @@ impl SnapshotSpec {
     pub fn source(&self) -> (&'static str, &str) {
         match &self.machine {
             Some(machine) => (MachineSpec::PLURAL, machine),
-            None => (VolumeSpec::PLURAL, self.volume.as_deref().unwrap_or_default()),
+            None => (
+                VolumeSpec::PLURAL,
+                self.volume.as_deref().unwrap_or_default(),
+            ),
         }
     }
 }
@@ -130,8 +147,11 @@ impl Kind for SnapshotSpec {
         ("Volume", "/spec/volume"),
         ("Size GiB", "/status/requested/storage_gib"),
     ];
-    const RELATED: &'static [&'static str] =
-        &[EnvironmentSpec::PLURAL, MachineSpec::PLURAL, VolumeSpec::PLURAL];
+    const RELATED: &'static [&'static str] = &[
+        EnvironmentSpec::PLURAL,
+        MachineSpec::PLURAL,
+        VolumeSpec::PLURAL,
+    ];
     const ACCESS: AccessClass = AccessClass::TenantWorkload;
     const HOLDS_DATA: bool = true;
 
@@ -151,15 +171,35 @@ impl Kind for SnapshotSpec {
             "spec",
             "set either machine or volume",
         );
-        validate_sibling(new.name(), "spec.machine", new.spec.machine.as_deref(), errors);
-        validate_sibling(new.name(), "spec.volume", new.spec.volume.as_deref(), errors);
+        validate_sibling(
+            new.name(),
+            "spec.machine",
+            new.spec.machine.as_deref(),
+            errors,
+        );
+        validate_sibling(
+            new.name(),
+            "spec.volume",
+            new.spec.volume.as_deref(),
+            errors,
+        );
         validate_unchanged("spec", &new.spec, old.map(|old| &old.spec), errors);
     }
 
     fn references(snapshot: &Object<Self>) -> Vec<Reference> {
-        let machine =
-            snapshot.spec.machine.iter().map(|name| Reference::to::<MachineSpec>("spec.machine", name));
-        let volume = snapshot.spec.volume.iter().map(|name| Reference::to::<VolumeSpec>("spec.volume", name));
-        machine.chain(volume).filter(|_| snapshot.metadata.deleted_at.is_none()).collect()
+        let machine = snapshot
+            .spec
+            .machine
+            .iter()
+            .map(|name| Reference::to::<MachineSpec>("spec.machine", name));
+        let volume = snapshot
+            .spec
+            .volume
+            .iter()
+            .map(|name| Reference::to::<VolumeSpec>("spec.volume", name));
+        machine
+            .chain(volume)
+            .filter(|_| snapshot.metadata.deleted_at.is_none())
+            .collect()
     }
 }

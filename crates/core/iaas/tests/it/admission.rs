@@ -14,9 +14,17 @@ fn kinds_deny_unknown_fields_and_name_registered_kinds() {
     let registry = kinds::registry();
     for kind in registry.iter() {
         let schema = kind.json_schema();
-        let spec = schema.pointer(&schema["properties"]["spec"]["$ref"].as_str().unwrap()[1..]).unwrap();
+        let spec = schema
+            .pointer(&schema["properties"]["spec"]["$ref"].as_str().unwrap()[1..])
+            .unwrap();
         assert_eq!(spec["additionalProperties"], false, "{}", kind.info.kind);
-        assert!(kind.related.iter().all(|plural| registry.get(plural).is_some()), "{}", kind.info.kind);
+        assert!(
+            kind.related
+                .iter()
+                .all(|plural| registry.get(plural).is_some()),
+            "{}",
+            kind.info.kind
+        );
     }
 }
 
@@ -29,13 +37,22 @@ fn first_machine_creates_the_default_network() {
         ("emei-web-dev-default", &json!("10.0.0.0/24"))
     );
     assert_eq!(
-        (&first.document.status["address"], &*first.document.metadata.labels["zone"]),
+        (
+            &first.document.status["address"],
+            &*first.document.metadata.labels["zone"]
+        ),
         (&json!("10.0.0.2"), "dev-test")
     );
     let second = cloud.put("Machine", "emei-web-dev-db", machine("small"));
-    assert_eq!((second.created.len(), &second.document.status["address"]), (0, &json!("10.0.0.3")));
     assert_eq!(
-        cloud.put("Machine", "leshan-web-dev-web", machine("small")).document.status["address"],
+        (second.created.len(), &second.document.status["address"]),
+        (0, &json!("10.0.0.3"))
+    );
+    assert_eq!(
+        cloud
+            .put("Machine", "leshan-web-dev-web", machine("small"))
+            .document
+            .status["address"],
         "10.0.1.2"
     );
 }
@@ -51,36 +68,95 @@ fn rejects_invalid_requests() {
         "emei-web-dev-data",
         json!({"size_gib": 2, "attachment": {"machine": WEB, "path": "/a"}}),
     );
-    let attached =
-        |machine: &str, path: &str| json!({"size_gib": 1, "attachment": {"machine": machine, "path": path}});
+    let attached = |machine: &str, path: &str| json!({"size_gib": 1, "attachment": {"machine": machine, "path": path}});
     let list = |from: &str| json!({"effective_from": from, "currency": "EUR", "prices": cloud.document("PriceList", "first").spec["prices"]});
     for (kind, name, spec, expected) in [
         ("Tenant", "two-words", json!({}), "must be TENANT"),
-        ("Project", "nobody-web", json!({}), "Tenant nobody does not exist"),
-        ("Zone", "extra", json!({"approval": false}), "must be one of"),
-        ("Environment", "emei-web-dev", json!({"zone": "dmz"}), "cannot change"),
+        (
+            "Project",
+            "nobody-web",
+            json!({}),
+            "Tenant nobody does not exist",
+        ),
+        (
+            "Zone",
+            "extra",
+            json!({"approval": false}),
+            "must be one of",
+        ),
+        (
+            "Environment",
+            "emei-web-dev",
+            json!({"zone": "dmz"}),
+            "cannot change",
+        ),
         (
             "Environment",
             "emei-web-x",
             json!({"zone": "dmz", "expires_at": "2030-01-01T00:00:00Z"}),
             "cannot expire",
         ),
-        ("Machine", "emei-web-dev", machine("small"), "must be TENANT-PROJECT-ENV-NAME"),
-        ("Machine", "emei-web-edge-a", machine("large"), "dmz does not offer large"),
+        (
+            "Machine",
+            "emei-web-dev",
+            machine("small"),
+            "must be TENANT-PROJECT-ENV-NAME",
+        ),
+        (
+            "Machine",
+            "emei-web-edge-a",
+            machine("large"),
+            "dmz does not offer large",
+        ),
         ("Machine", WEB, machine("small"), "cannot shrink"),
-        ("Machine", "emei-web-dev-a", json!({"flavor": "small", "type": "virtual-machine"}), "lack KVM"),
+        (
+            "Machine",
+            "emei-web-dev-a",
+            json!({"flavor": "small", "type": "virtual-machine"}),
+            "lack KVM",
+        ),
         (
             "Machine",
             "emei-web-dev-a",
             json!({"flavor": "small", "network": "leshan-web-dev-default"}),
             "must be in the environment",
         ),
-        ("Machine", "emei-web-dev-a", json!({"flavor": "small", "ssh_keys": ["-----BEGIN"]}), "OpenSSH"),
-        ("Volume", "emei-web-dev-data", json!({"size_gib": 1}), "not between 2"),
-        ("Volume", "emei-web-dev-a", json!({"size_gib": 500}), "too little free storage_gib"),
-        ("Volume", "emei-web-dev-a", attached("leshan-web-dev-web", "/b"), "must be in the environment"),
-        ("Volume", "emei-web-dev-a", attached(WEB, "/b/../etc"), "normalized"),
-        ("Volume", "emei-web-dev-a", attached(WEB, "/a"), "is mounted there"),
+        (
+            "Machine",
+            "emei-web-dev-a",
+            json!({"flavor": "small", "ssh_keys": ["-----BEGIN"]}),
+            "OpenSSH",
+        ),
+        (
+            "Volume",
+            "emei-web-dev-data",
+            json!({"size_gib": 1}),
+            "not between 2",
+        ),
+        (
+            "Volume",
+            "emei-web-dev-a",
+            json!({"size_gib": 500}),
+            "too little free storage_gib",
+        ),
+        (
+            "Volume",
+            "emei-web-dev-a",
+            attached("leshan-web-dev-web", "/b"),
+            "must be in the environment",
+        ),
+        (
+            "Volume",
+            "emei-web-dev-a",
+            attached(WEB, "/b/../etc"),
+            "normalized",
+        ),
+        (
+            "Volume",
+            "emei-web-dev-a",
+            attached(WEB, "/a"),
+            "is mounted there",
+        ),
         (
             "Snapshot",
             "emei-web-dev-a",
@@ -93,8 +169,18 @@ fn rejects_invalid_requests() {
             json!({"address": "10.0.1.2", "health_port": 1}),
             "belongs to pool",
         ),
-        ("PriceList", "first", list("2030-01-01T00:00:00Z"), "cannot change"),
-        ("PriceList", "second", list("2026-11-01T00:00:00Z"), "must be in the future"),
+        (
+            "PriceList",
+            "first",
+            list("2030-01-01T00:00:00Z"),
+            "cannot change",
+        ),
+        (
+            "PriceList",
+            "second",
+            list("2026-11-01T00:00:00Z"),
+            "must be in the future",
+        ),
     ] {
         cloud.assert_rejects(kind, name, spec, expected);
     }
@@ -115,12 +201,26 @@ fn every_enclosing_quota_applies_to_creation_growth_and_snapshots() {
         let expected = format!("{scope} is over quota");
         cloud.assert_rejects("Machine", "emei-web-dev-db", machine("small"), &expected);
         cloud.assert_rejects("Machine", WEB, machine("large"), &expected);
-        cloud.assert_rejects("Snapshot", "emei-web-dev-copy", json!({"machine": WEB}), &expected);
+        cloud.assert_rejects(
+            "Snapshot",
+            "emei-web-dev-copy",
+            json!({"machine": WEB}),
+            &expected,
+        );
         // Usage above a lowered quota may stay, and other tenants are not affected.
-        cloud.put("Machine", WEB, json!({"flavor": "small", "image": "linux", "power": "stopped"}));
+        cloud.put(
+            "Machine",
+            WEB,
+            json!({"flavor": "small", "image": "linux", "power": "stopped"}),
+        );
         cloud.put("Machine", "leshan-web-dev-db", machine("large"));
         cloud.mark_deleted("Machine", WEB);
-        cloud.assert_rejects("Volume", "emei-web-dev-data", json!({"size_gib": 1}), &expected);
+        cloud.assert_rejects(
+            "Volume",
+            "emei-web-dev-data",
+            json!({"size_gib": 1}),
+            &expected,
+        );
     }
 }
 
@@ -128,9 +228,23 @@ fn every_enclosing_quota_applies_to_creation_growth_and_snapshots() {
 fn shared_applications_count_toward_the_database_quota() {
     let mut cloud = Cloud::new();
     cloud.add_application();
-    cloud.put("Tenant", "emei", json!({"shares": {"shop": 70}, "quota": {"databases": 1}}));
-    cloud.assert_rejects("Unit", "unit-2", unit("10-19", 5402), "emei is over quota for databases");
-    cloud.assert_rejects("Tenant", "leshan", json!({"shares": {"shop": 31}}), "already pay 70 %");
+    cloud.put(
+        "Tenant",
+        "emei",
+        json!({"shares": {"shop": 70}, "quota": {"databases": 1}}),
+    );
+    cloud.assert_rejects(
+        "Unit",
+        "unit-2",
+        unit("10-19", 5402),
+        "emei is over quota for databases",
+    );
+    cloud.assert_rejects(
+        "Tenant",
+        "leshan",
+        json!({"shares": {"shop": 31}}),
+        "already pay 70 %",
+    );
 }
 
 #[test]
@@ -142,8 +256,19 @@ fn template_is_admitted_as_a_whole() {
         json!({"quota": {"machines": 2}, "machines": {"a": machine("large"), "b": machine("large")}}),
     );
     let spec = json!({"zone": "dev-test", "template": "pair"});
-    assert_eq!(cloud.put("Environment", "emei-web-one", spec.clone()).created.len(), 3);
-    cloud.assert_rejects("Machine", "emei-web-one-c", machine("small"), "over quota for machines");
+    assert_eq!(
+        cloud
+            .put("Environment", "emei-web-one", spec.clone())
+            .created
+            .len(),
+        3
+    );
+    cloud.assert_rejects(
+        "Machine",
+        "emei-web-one-c",
+        machine("small"),
+        "over quota for machines",
+    );
     cloud.assert_rejects("Environment", "emei-web-two", spec, "too little free cpu");
 }
 
@@ -151,17 +276,34 @@ fn template_is_admitted_as_a_whole() {
 fn unreachable_pool_takes_nothing_new_but_allows_stopping() {
     let mut cloud = Cloud::new();
     cloud.put("Machine", WEB, machine("small"));
-    cloud.edit("Pool", "dev-test", |pool| pool.status["conditions"][0]["status"] = json!("Unknown"));
-    cloud.assert_rejects("Machine", "emei-web-dev-db", machine("small"), "is not ready");
-    cloud.put("Machine", WEB, json!({"flavor": "small", "image": "linux", "power": "stopped"}));
+    cloud.edit("Pool", "dev-test", |pool| {
+        pool.status["conditions"][0]["status"] = json!("Unknown")
+    });
+    cloud.assert_rejects(
+        "Machine",
+        "emei-web-dev-db",
+        machine("small"),
+        "is not ready",
+    );
+    cloud.put(
+        "Machine",
+        WEB,
+        json!({"flavor": "small", "image": "linux", "power": "stopped"}),
+    );
 }
 
 #[test]
 fn anti_affinity_takes_one_online_host_each() {
-    let (mut cloud, spec) =
-        (Cloud::new(), json!({"flavor": "small", "image": "linux", "anti_affinity": "db"}));
+    let (mut cloud, spec) = (
+        Cloud::new(),
+        json!({"flavor": "small", "image": "linux", "anti_affinity": "db"}),
+    );
     let members = ["a", "b"].map(|name| {
-        cloud.put("Machine", &format!("emei-web-dev-{name}"), spec.clone()).document.status["member"].take()
+        cloud
+            .put("Machine", &format!("emei-web-dev-{name}"), spec.clone())
+            .document
+            .status["member"]
+            .take()
     });
     assert_eq!(members, ["one", "two"]);
     cloud.assert_rejects("Machine", "emei-web-dev-c", spec, "anti-affinity group db");
@@ -172,7 +314,9 @@ fn moved_machine_holds_capacity_once() {
     let mut cloud = Cloud::new();
     cloud.put("Machine", WEB, machine("large"));
     for member in ["one", "two"] {
-        cloud.edit("Machine", WEB, |machine| machine.status["member"] = json!(member));
+        cloud.edit("Machine", WEB, |machine| {
+            machine.status["member"] = json!(member)
+        });
         assert_eq!(cloud.inventory.allocated("dev-test").cpu, 4);
     }
     cloud.purge("Machine", WEB);
@@ -182,19 +326,34 @@ fn moved_machine_holds_capacity_once() {
 #[test]
 fn zone_decides_on_approval() {
     let (mut cloud, prod) = (Cloud::new(), "emei-web-prod-web");
-    let rule = |from: &str| json!({"from": from, "to": "emei-web-dev", "ports": [80], "reason": "test"});
+    let rule =
+        |from: &str| json!({"from": from, "to": "emei-web-dev", "ports": [80], "reason": "test"});
     for (kind, name, spec, expected) in [
         ("Machine", WEB, machine("small"), false),
         ("Machine", prod, machine("small"), true),
         ("Machine", prod, machine("large"), true),
-        ("Machine", prod, json!({"flavor": "large", "image": "linux", "power": "stopped"}), false),
-        ("Environment", "emei-web-test", json!({"zone": "dev-test"}), false),
+        (
+            "Machine",
+            prod,
+            json!({"flavor": "large", "image": "linux", "power": "stopped"}),
+            false,
+        ),
+        (
+            "Environment",
+            "emei-web-test",
+            json!({"zone": "dev-test"}),
+            false,
+        ),
         ("Environment", "emei-web-edge", json!({"zone": "dmz"}), true),
         ("FlowRule", "emei-web-dev-a", rule("emei-web-test"), false),
         ("FlowRule", "emei-web-dev-b", rule("emei-web-prod"), true),
         ("FlowRule", "emei-web-dev-c", rule("leshan-web-dev"), true),
     ] {
-        assert_eq!(cloud.put(kind, name, spec).needs_approval, expected, "{kind} {name}");
+        assert_eq!(
+            cloud.put(kind, name, spec).needs_approval,
+            expected,
+            "{kind} {name}"
+        );
     }
     for (kind, name, expected) in [
         ("Machine", WEB, Ok(Some(false))),
@@ -206,7 +365,11 @@ fn zone_decides_on_approval() {
         ("PriceList", "first", Err(409)),
     ] {
         let result = admit_deletion(&cloud.inventory, &cloud.document(kind, name), cloud.now);
-        assert_eq!(result.map_err(|problem| problem.status), expected, "{kind} {name}");
+        assert_eq!(
+            result.map_err(|problem| problem.status),
+            expected,
+            "{kind} {name}"
+        );
     }
 }
 
@@ -218,10 +381,29 @@ fn deletion_is_reversible_until_the_retention_period_ends() {
     cloud.mark_deleted("Environment", "emei-web-dev");
     cloud.assert_rejects("Machine", "emei-web-dev-db", machine("small"), "is deleted");
     let after = |cloud: &Cloud, plural, name, hours| {
-        undelete(&cloud.inventory, plural, name, cloud.now + SignedDuration::from_hours(hours))
+        undelete(
+            &cloud.inventory,
+            plural,
+            name,
+            cloud.now + SignedDuration::from_hours(hours),
+        )
     };
-    assert!(after(&cloud, "machines", WEB, 1).unwrap_err().detail.contains("undelete it first"));
+    assert!(
+        after(&cloud, "machines", WEB, 1)
+            .unwrap_err()
+            .detail
+            .contains("undelete it first")
+    );
     cloud.store(after(&cloud, "environments", "emei-web-dev", 1).unwrap());
-    assert!(after(&cloud, "machines", WEB, 7 * 24).unwrap_err().detail.contains("has ended"));
-    assert!(cloud.inventory.is_live(&after(&cloud, "machines", WEB, 1).unwrap().metadata));
+    assert!(
+        after(&cloud, "machines", WEB, 7 * 24)
+            .unwrap_err()
+            .detail
+            .contains("has ended")
+    );
+    assert!(
+        cloud
+            .inventory
+            .is_live(&after(&cloud, "machines", WEB, 1).unwrap().metadata)
+    );
 }

@@ -54,7 +54,11 @@ impl Simulation {
     }
 
     fn scan(&mut self) {
-        let time = ScanTime { previous: self.previous, now: self.now(), wall: self.cloud.now };
+        let time = ScanTime {
+            previous: self.previous,
+            now: self.now(),
+            wall: self.cloud.now,
+        };
         for transition in self.metering.scan(&self.cloud.inventory, time) {
             for (key, interval) in transition.writes() {
                 match interval {
@@ -70,12 +74,16 @@ impl Simulation {
     /// Starts a new term that knows only what was stored.
     fn restart(&mut self) {
         self.metering = Metering::resume(self.intervals());
-        (self.clock, self.elapsed_s, self.previous) =
-            (BillingClock::start(self.cloud.now, self.stored_time), 0, self.stored_time);
+        (self.clock, self.elapsed_s, self.previous) = (
+            BillingClock::start(self.cloud.now, self.stored_time),
+            0,
+            self.stored_time,
+        );
     }
 
     fn resize(&mut self, size_gib: u32) {
-        self.cloud.put("Volume", VOLUME, json!({"size_gib": size_gib}));
+        self.cloud
+            .put("Volume", VOLUME, json!({"size_gib": size_gib}));
         self.cloud.provision("Volume", VOLUME);
     }
 
@@ -89,7 +97,8 @@ impl Simulation {
 
     fn gib_seconds(&self) -> i64 {
         let usage = |it: &Interval| {
-            (it.end.unwrap_or(self.now()) - it.start) * i64::try_from(it.quantities[&Meter::Storage]).unwrap()
+            (it.end.unwrap_or(self.now()) - it.start)
+                * i64::try_from(it.quantities[&Meter::Storage]).unwrap()
         };
         self.stored.values().map(usage).sum()
     }
@@ -109,7 +118,12 @@ fn resized_and_deleted_volume_is_billed_once_at_each_size() {
     simulation.restart();
     simulation.scan();
     assert_eq!(simulation.gib_seconds(), 10 * 100 + 20 * 200 + 30 * 300);
-    assert!(simulation.stored.values().all(|interval| interval.end.is_some()));
+    assert!(
+        simulation
+            .stored
+            .values()
+            .all(|interval| interval.end.is_some())
+    );
 }
 
 #[test]
@@ -120,20 +134,32 @@ fn stopped_machine_pays_for_its_disk_and_unknown_one_keeps_paying() {
         simulation.advance(10);
         change(&mut simulation.cloud, name);
         simulation.scan();
-        simulation.stored.values().filter(|it| it.end.is_none()).map(|it| it.quantities.len()).sum::<usize>()
+        simulation
+            .stored
+            .values()
+            .filter(|it| it.end.is_none())
+            .map(|it| it.quantities.len())
+            .sum::<usize>()
     };
     assert_eq!(meters(|_, _| ()), 0, "it does not exist yet");
     assert_eq!(meters(|cloud, name| cloud.provision("Machine", name)), 3);
     assert_eq!(
-        meters(|cloud, name| cloud.edit("Machine", name, |it| it.status["state"] = json!("unknown"))),
+        meters(
+            |cloud, name| cloud.edit("Machine", name, |it| it.status["state"] = json!("unknown"))
+        ),
         3
     );
     assert_eq!(
-        meters(|cloud, name| cloud
-            .edit("Machine", name, |it| it.status["provisioned"] = json!({"storage_gib": 1}))),
+        meters(
+            |cloud, name| cloud.edit("Machine", name, |it| it.status["provisioned"] =
+                json!({"storage_gib": 1}))
+        ),
         1
     );
-    assert_eq!(meters(|cloud, _| cloud.mark_deleted("Environment", "emei-web-dev")), 0);
+    assert_eq!(
+        meters(|cloud, _| cloud.mark_deleted("Environment", "emei-web-dev")),
+        0
+    );
 }
 
 proptest! {
@@ -213,7 +239,9 @@ fn invoice_follows_price_changes_and_matches_its_export() {
         reason: "outage".to_owned(),
     };
     let (tariff, intervals) = (simulation.tariff(), simulation.intervals());
-    let spec = tariff.invoice(&intervals, month, [("credit".to_owned(), credit)].into()).unwrap();
+    let spec = tariff
+        .invoice(&intervals, month, [("credit".to_owned(), credit)].into())
+        .unwrap();
     // 11 days of 7 GiB at 0.0007 are 1.2936, and 10 days at 0.001 are 1.68.
     let lines: Vec<_> = spec
         .lines
@@ -222,10 +250,19 @@ fn invoice_follows_price_changes_and_matches_its_export() {
         .collect();
     assert_eq!(lines, ["first 1848.00 1.29", "second 1680.00 1.68"]);
     assert_eq!(spec.total.to_string(), "2.47");
-    assert_eq!(tariff.invoice(&intervals, "2026-10".parse().unwrap(), BTreeMap::new()), None);
+    assert_eq!(
+        tariff.invoice(&intervals, "2026-10".parse().unwrap(), BTreeMap::new()),
+        None
+    );
 
     let (invoice, mut billed) = (Resource::new("emei-2026-11", spec, Empty {}), Decimal(0));
-    let export = Export { provider: "test", tenant: "emei", display: "", month, invoice: Some(&invoice) };
+    let export = Export {
+        provider: "test",
+        tenant: "emei",
+        display: "",
+        month,
+        invoice: Some(&invoice),
+    };
     export.rows(&tariff, &intervals, i64::MAX, |row| {
         billed += json!(row)["BilledCost"].as_str().unwrap().parse().unwrap();
     });

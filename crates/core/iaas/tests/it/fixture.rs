@@ -17,15 +17,27 @@ pub(crate) struct Cloud {
 impl Cloud {
     pub(crate) fn new() -> Self {
         let now = "2026-11-10T00:00:00+08:00".parse().unwrap();
-        let mut cloud =
-            Self { resources: ResourceSet::default(), inventory: Inventory::default(), now, uids: 0 };
+        let mut cloud = Self {
+            resources: ResourceSet::default(),
+            inventory: Inventory::default(),
+            now,
+            uids: 0,
+        };
         cloud.put(
             "DataCenter",
             "a",
             json!({"region": "r", "network": "127.0.11.0/24", "gateway": {"port": 8080, "threads": 1}}),
         );
-        cloud.put("Flavor", "small", json!({"cpu": 1, "memory_mib": 512, "disk_gib": 1}));
-        cloud.put("Flavor", "large", json!({"cpu": 4, "memory_mib": 2048, "disk_gib": 4}));
+        cloud.put(
+            "Flavor",
+            "small",
+            json!({"cpu": 1, "memory_mib": 512, "disk_gib": 1}),
+        );
+        cloud.put(
+            "Flavor",
+            "large",
+            json!({"cpu": 4, "memory_mib": 2048, "disk_gib": 4}),
+        );
         cloud.put("Image", "linux", json!({}));
         let prices = json!({"cpu": "0.12", "memory": "0.04", "storage": "0.0007", "instance": "0.35", "database": "0.9"});
         cloud.put(
@@ -34,7 +46,11 @@ impl Cloud {
             json!({"effective_from": "2026-01-01T00:00:00Z", "currency": "EUR", "prices": prices}),
         );
         for (index, zone) in kinds::ZONES.into_iter().enumerate() {
-            let flavors = if zone == "dmz" { json!(["small"]) } else { json!(["small", "large"]) };
+            let flavors = if zone == "dmz" {
+                json!(["small"])
+            } else {
+                json!(["small", "large"])
+            };
             cloud.put(
                 "Zone",
                 zone,
@@ -47,22 +63,36 @@ impl Cloud {
                     "members": {"one": "online", "two": "online", "three": "drained"},
                     "conditions": [{"type": "Ready", "status": "True", "reason": "", "since": now}]});
             });
-            cloud.edit("Image", "linux", |image| image.status["pools"][zone] = json!("fingerprint"));
+            cloud.edit("Image", "linux", |image| {
+                image.status["pools"][zone] = json!("fingerprint")
+            });
         }
         for tenant in ["emei", "leshan"] {
             cloud.put("Tenant", tenant, json!({}));
             cloud.put("Project", &format!("{tenant}-web"), json!({}));
             for (environment, zone) in [("dev", "dev-test"), ("prod", "internal")] {
-                cloud.put("Environment", &format!("{tenant}-web-{environment}"), json!({"zone": zone}));
+                cloud.put(
+                    "Environment",
+                    &format!("{tenant}-web-{environment}"),
+                    json!({"zone": zone}),
+                );
             }
         }
         cloud
     }
 
     /// Validates and admits a write, and stores it as if it had been approved.
-    pub(crate) fn try_put(&mut self, kind: &str, name: &str, spec: Value) -> Result<Admitted, Problem> {
-        let input =
-            Value::from_iter([("kind", json!(kind)), ("metadata", json!({"name": name})), ("spec", spec)]);
+    pub(crate) fn try_put(
+        &mut self,
+        kind: &str,
+        name: &str,
+        spec: Value,
+    ) -> Result<Admitted, Problem> {
+        let input = Value::from_iter([
+            ("kind", json!(kind)),
+            ("metadata", json!({"name": name})),
+            ("spec", spec),
+        ]);
         let old = self.resources.document(kind, name).cloned();
         let mut new = kinds::registry().apply(&mut self.resources.clone(), &input, self.now)?;
         let mut new_uid = || {
@@ -87,7 +117,11 @@ impl Cloud {
     /// Asserts that a write fails with an error that contains `expected`.
     #[track_caller]
     pub(crate) fn assert_rejects(&self, kind: &str, name: &str, spec: Value, expected: &str) {
-        let error = self.clone().try_put(kind, name, spec).unwrap_err().to_string();
+        let error = self
+            .clone()
+            .try_put(kind, name, spec)
+            .unwrap_err()
+            .to_string();
         assert!(error.contains(expected), "{error}");
     }
 
@@ -113,12 +147,18 @@ impl Cloud {
 
     pub(crate) fn mark_deleted(&mut self, kind: &str, name: &str) {
         let now = self.now;
-        self.edit(kind, name, |document| document.metadata.deleted_at = Some(now));
+        self.edit(kind, name, |document| {
+            document.metadata.deleted_at = Some(now)
+        });
     }
 
     pub(crate) fn purge(&mut self, kind: &str, name: &str) {
         self.resources.remove(kind, name);
-        self.inventory.update(&kinds::registry().find(kind).unwrap().info.plural, name, None);
+        self.inventory.update(
+            &kinds::registry().find(kind).unwrap().info.plural,
+            name,
+            None,
+        );
     }
 
     pub(crate) fn store(&mut self, document: Document) {

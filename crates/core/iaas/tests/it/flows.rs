@@ -7,8 +7,13 @@ use serde_json::json;
 
 use crate::fixture::{Cloud, machine};
 
-const MACHINES: [&str; 5] =
-    ["emei-web-dev-a", "emei-web-dev-b", "emei-web-prod-a", "emei-web-prod-b", "leshan-web-dev-a"];
+const MACHINES: [&str; 5] = [
+    "emei-web-dev-a",
+    "emei-web-dev-b",
+    "emei-web-prod-a",
+    "emei-web-prod-b",
+    "leshan-web-dev-a",
+];
 
 fn cloud() -> Cloud {
     let mut cloud = Cloud::new();
@@ -23,18 +28,24 @@ fn passes(cloud: &Cloud, from: &str, to: &str, port: u16) -> bool {
     let inventory = &cloud.inventory;
     let [source, destination] =
         [from, to].map(|name| flow::address_of(&inventory.machines[name].status).unwrap());
-    [(Direction::Egress, from), (Direction::Ingress, to)].into_iter().all(|(direction, name)| {
-        flow::acl(inventory, &inventory.networks[&network_of(&inventory.machines[name])]).iter().any(|rule| {
-            let has_service = rule
-                .service
-                .as_ref()
-                .is_none_or(|(protocol, ports)| *protocol == Protocol::Tcp && ports.contains(&port));
-            rule.direction == direction
-                && rule.source.contains(&source)
-                && rule.destination.contains(&destination)
-                && has_service
+    [(Direction::Egress, from), (Direction::Ingress, to)]
+        .into_iter()
+        .all(|(direction, name)| {
+            flow::acl(
+                inventory,
+                &inventory.networks[&network_of(&inventory.machines[name])],
+            )
+            .iter()
+            .any(|rule| {
+                let has_service = rule.service.as_ref().is_none_or(|(protocol, ports)| {
+                    *protocol == Protocol::Tcp && ports.contains(&port)
+                });
+                rule.direction == direction
+                    && rule.source.contains(&source)
+                    && rule.destination.contains(&destination)
+                    && has_service
+            })
         })
-    })
 }
 
 fn endpoint() -> impl Strategy<Value = &'static str> {
@@ -71,10 +82,12 @@ fn rule_is_one_way_and_ends_with_its_source() {
         json!({"from": "emei-web-dev", "to": to, "ports": [80], "reason": "test"}),
     );
     assert_eq!(
-        [(from, to, 80), (from, to, 81), (to, from, 80)].map(|(a, b, port)| passes(&cloud, a, b, port)),
+        [(from, to, 80), (from, to, 81), (to, from, 80)]
+            .map(|(a, b, port)| passes(&cloud, a, b, port)),
         [true, false, false]
     );
-    cloud
-        .edit("Environment", "emei-web-dev", |environment| environment.metadata.uid = "recreated".to_owned());
+    cloud.edit("Environment", "emei-web-dev", |environment| {
+        environment.metadata.uid = "recreated".to_owned()
+    });
     assert!(!passes(&cloud, from, to, 80));
 }

@@ -16,7 +16,13 @@ fn host(name: &str) -> HostId {
 }
 
 fn rule(prefix: &str, key: KeySource) -> RouteRule {
-    RouteRule { prefix: prefix.to_owned(), key, limits: None, aliases: false, deduplicates: false }
+    RouteRule {
+        prefix: prefix.to_owned(),
+        key,
+        limits: None,
+        aliases: false,
+        deduplicates: false,
+    }
 }
 
 fn unit(name: &str, home: &str, mode: Mode, slots: &str) -> UnitRoute {
@@ -34,8 +40,19 @@ fn unit(name: &str, home: &str, mode: Mode, slots: &str) -> UnitRoute {
 fn table() -> RoutingTable {
     let routes = vec![
         rule("/v1/orders/", KeySource::Segment { form: NUMERIC }),
-        rule("/v1/customers/", KeySource::Segment { form: KeyForm::Hash }),
-        rule("/v1/", KeySource::Header { name: "x-customer".to_owned(), form: KeyForm::Hash }),
+        rule(
+            "/v1/customers/",
+            KeySource::Segment {
+                form: KeyForm::Hash,
+            },
+        ),
+        rule(
+            "/v1/",
+            KeySource::Header {
+                name: "x-customer".to_owned(),
+                form: KeyForm::Hash,
+            },
+        ),
         rule("/", KeySource::None),
     ];
     let instances = BTreeMap::from([(host("a"), vec!["127.0.0.1:1".parse().unwrap()])]);
@@ -63,7 +80,11 @@ fn table() -> RoutingTable {
         applications: BTreeMap::from([
             (
                 AppId::new("shop").unwrap(),
-                ApplicationRoute { routes, instances, ..ApplicationRoute::default() },
+                ApplicationRoute {
+                    routes,
+                    instances,
+                    ..ApplicationRoute::default()
+                },
             ),
             (AppId::new("zsearch").unwrap(), other),
         ]),
@@ -73,18 +94,43 @@ fn table() -> RoutingTable {
 fn target(path: &str, key: HeaderText<'static>) -> Result<Target, Code> {
     let compiled = CompiledTable::new(&table(), &host("a"));
     compiled
-        .target(None, path, |name| if name == "x-customer" { key } else { HeaderText::Absent })
+        .target(None, path, |name| {
+            if name == "x-customer" {
+                key
+            } else {
+                HeaderText::Absent
+            }
+        })
         .map_err(|r| r.code)
 }
 
 #[test]
 fn destination_follows_home_and_mode() {
     let compiled = CompiledTable::new(&table(), &host("a"));
-    let destinations: Vec<_> = compiled.units.iter().map(|u| u.destination.clone()).collect();
-    let mesh = Destination::Mesh { home: host("b"), address: "127.0.0.2:7200".parse().unwrap() };
-    assert_eq!(destinations, [Destination::Local, mesh, Destination::Hold, Destination::Hold]);
+    let destinations: Vec<_> = compiled
+        .units
+        .iter()
+        .map(|u| u.destination.clone())
+        .collect();
+    let mesh = Destination::Mesh {
+        home: host("b"),
+        address: "127.0.0.2:7200".parse().unwrap(),
+    };
+    assert_eq!(
+        destinations,
+        [
+            Destination::Local,
+            mesh,
+            Destination::Hold,
+            Destination::Hold
+        ]
+    );
     assert_eq!(compiled.applications[0].instances.len(), 1);
-    assert!(CompiledTable::new(&table(), &host("b")).applications[0].instances.is_empty());
+    assert!(
+        CompiledTable::new(&table(), &host("b")).applications[0]
+            .instances
+            .is_empty()
+    );
 }
 
 #[test]
@@ -104,18 +150,33 @@ fn rule_precedence() {
 fn validates_keys() {
     let none = HeaderText::Absent;
     assert_eq!(target("/v1/customers/", none), Err(Code::RoutingKeyMissing));
-    assert_eq!(target("/v1/customers//x", none), Err(Code::RoutingKeyMissing));
-    assert_eq!(target("/v1/x", HeaderText::One(b"")), Err(Code::RoutingKeyMissing));
+    assert_eq!(
+        target("/v1/customers//x", none),
+        Err(Code::RoutingKeyMissing)
+    );
+    assert_eq!(
+        target("/v1/x", HeaderText::One(b"")),
+        Err(Code::RoutingKeyMissing)
+    );
     assert_eq!(target("/v1/x", HeaderText::Many), Err(Code::RequestInvalid));
-    assert_eq!(target("/v1/x", HeaderText::One(&[0xff])), Err(Code::RequestInvalid));
+    assert_eq!(
+        target("/v1/x", HeaderText::One(&[0xff])),
+        Err(Code::RequestInvalid)
+    );
     assert_eq!(target("/v1/orders/12", none), Err(Code::RoutingKeyInvalid));
     assert_eq!(target("/v1/customers/%zz", none), Err(Code::RequestInvalid));
     assert_eq!(target("/v1/customers/%ff", none), Err(Code::RequestInvalid));
     assert_eq!(target("/v1/customers/%4", none), Err(Code::RequestInvalid));
     let order = numeric_key(5001, 9);
-    assert_eq!(target(&format!("/v1/orders/{order}/entries"), none), Ok(Target::Unit(1)));
+    assert_eq!(
+        target(&format!("/v1/orders/{order}/entries"), none),
+        Ok(Target::Unit(1))
+    );
     let unowned = numeric_key(16_200, 9);
-    assert_eq!(target(&format!("/v1/orders/{unowned}"), none), Err(Code::SlotUnowned));
+    assert_eq!(
+        target(&format!("/v1/orders/{unowned}"), none),
+        Err(Code::SlotUnowned)
+    );
 }
 
 #[test]
@@ -128,18 +189,34 @@ fn decodes_percent_encoded_key() {
 
 #[test]
 fn rejects_dot_segments() {
-    for path in ["/v1/customers/..", "/v1/customers/../x", "/.", "/a/%2e%2E/b", "/a/.%2e"] {
-        assert_eq!(target(path, HeaderText::Absent), Err(Code::RequestInvalid), "{path}");
+    for path in [
+        "/v1/customers/..",
+        "/v1/customers/../x",
+        "/.",
+        "/a/%2e%2E/b",
+        "/a/.%2e",
+    ] {
+        assert_eq!(
+            target(path, HeaderText::Absent),
+            Err(Code::RequestInvalid),
+            "{path}"
+        );
     }
     for path in ["/.well-known", "/...", "/a.b", "/%2f"] {
-        assert_eq!(target(path, HeaderText::Absent), Ok(Target::Application(0)), "{path}");
+        assert_eq!(
+            target(path, HeaderText::Absent),
+            Ok(Target::Application(0)),
+            "{path}"
+        );
     }
 }
 
 #[test]
 fn first_unit_wins_overlapping_slot() {
     let mut table = table();
-    table.units.push(unit("late", "a", Mode::Forward, "0-16383"));
+    table
+        .units
+        .push(unit("late", "a", Mode::Forward, "0-16383"));
     let compiled = CompiledTable::new(&table, &host("a"));
     assert_eq!(compiled.unit_of(0, Slot::new(5000).unwrap()), Ok(0));
     assert_eq!(compiled.unit_of(0, Slot::new(16_383).unwrap()), Ok(4));
@@ -185,15 +262,30 @@ proptest! {
 
 #[test]
 fn backend_overrides_only_a_catch_all_rule() {
-    assert_eq!(target("/legacy/x?y=1", HeaderText::Absent), Ok(Target::Backend(0)));
-    assert_eq!(target("/legacy", HeaderText::Absent), Ok(Target::Application(0)));
-    assert_ne!(target("/v1/orders/7", HeaderText::Absent), Ok(Target::Backend(0)));
-    assert_eq!(target("/legacy/../v1/orders/", HeaderText::Absent), Err(Code::RequestInvalid));
+    assert_eq!(
+        target("/legacy/x?y=1", HeaderText::Absent),
+        Ok(Target::Backend(0))
+    );
+    assert_eq!(
+        target("/legacy", HeaderText::Absent),
+        Ok(Target::Application(0))
+    );
+    assert_ne!(
+        target("/v1/orders/7", HeaderText::Absent),
+        Ok(Target::Backend(0))
+    );
+    assert_eq!(
+        target("/legacy/../v1/orders/", HeaderText::Absent),
+        Err(Code::RequestInvalid)
+    );
 }
 
 #[test]
 fn patch_reproduces_the_next_table() {
-    let mut next = RoutingTable { version: Revision(9), ..table() };
+    let mut next = RoutingTable {
+        version: Revision(9),
+        ..table()
+    };
     next.units[2].mode = Mode::Forward;
     let patch = table().diff(&next).unwrap();
     assert_eq!(patch.units.len(), 1);
@@ -208,29 +300,55 @@ fn private_application_gets_only_its_own_hostnames() {
     let mut table = table();
     let routes = vec![rule("/v1/orders/x", KeySource::None)];
     let hostnames = vec!["other.example".to_owned()];
-    let route = ApplicationRoute { routes, hostnames, is_private: true, ..ApplicationRoute::default() };
-    table.applications.insert(AppId::new("other").unwrap(), route);
+    let route = ApplicationRoute {
+        routes,
+        hostnames,
+        is_private: true,
+        ..ApplicationRoute::default()
+    };
+    table
+        .applications
+        .insert(AppId::new("other").unwrap(), route);
     let compiled = CompiledTable::new(&table, &host("a"));
     let application = |host| {
         let owner = compiled.owner(host).map(|(owner, _)| owner);
         let target = compiled.target(owner, "/v1/orders/x", |_| HeaderText::Absent);
-        target.ok().and_then(|target| compiled.application_of(target))
+        target
+            .ok()
+            .and_then(|target| compiled.application_of(target))
     };
-    assert_eq!(application("Other.example.:8080"), compiled.application("other"));
+    assert_eq!(
+        application("Other.example.:8080"),
+        compiled.application("other")
+    );
     assert_ne!(application("shop.example"), compiled.application("other"));
 }
 
 #[test]
 fn falls_back_to_the_same_data_center_first() {
-    let hosts = [("a", "x", 1), ("b", "y", 2), ("c", "x", 3)]
-        .map(|(name, dc, port)| (host(name), dc.parse().unwrap(), SocketAddr::from(([127, 0, 0, 1], port))));
-    let instances = hosts.iter().map(|(host, _, address)| (host.clone(), vec![*address])).collect();
+    let hosts = [("a", "x", 1), ("b", "y", 2), ("c", "x", 3)].map(|(name, dc, port)| {
+        (
+            host(name),
+            dc.parse().unwrap(),
+            SocketAddr::from(([127, 0, 0, 1], port)),
+        )
+    });
+    let instances = hosts
+        .iter()
+        .map(|(host, _, address)| (host.clone(), vec![*address]))
+        .collect();
     let table = RoutingTable {
-        mesh: hosts.iter().map(|(host, _, address)| (host.clone(), *address)).collect(),
+        mesh: hosts
+            .iter()
+            .map(|(host, _, address)| (host.clone(), *address))
+            .collect(),
         data_centers: hosts.map(|(host, dc, _)| (host, dc)).into(),
         applications: [(
             AppId::new("shop").unwrap(),
-            ApplicationRoute { instances, ..ApplicationRoute::default() },
+            ApplicationRoute {
+                instances,
+                ..ApplicationRoute::default()
+            },
         )]
         .into(),
         ..RoutingTable::default()

@@ -21,9 +21,13 @@ pub fn check_activation(view: &View, dc: &DcId) -> Result<(), String> {
     if view.fresh(dc).is_none() {
         return Err(format!("the agent in {dc} is not reporting"));
     }
-    let missing: Vec<_> = spec.replicas.iter().filter(|dc| view.fresh(dc).is_none()).collect();
-    let needs_standby =
-        spec.durability == Durability::Synchronous && status.claims.iter().all(|it| it.set.required_acks > 0);
+    let missing: Vec<_> = spec
+        .replicas
+        .iter()
+        .filter(|dc| view.fresh(dc).is_none())
+        .collect();
+    let needs_standby = spec.durability == Durability::Synchronous
+        && status.claims.iter().all(|it| it.set.required_acks > 0);
     // Gateways forward nothing to an initializing unit.
     if status.phase != Phase::Initializing
         && missing.contains(&&status.home)
@@ -53,7 +57,12 @@ pub fn activate(unit: &Unit, copy: &str, dc: &DcId, timeline: u32, now: Timestam
         version: unit.status.version.clone(),
         ownership: unit.status.ownership.clone(),
         password_generation: unit.status.password_generation,
-        activation: Some(Activation { epoch, copy: copy.to_owned(), dc: dc.clone(), at: now }),
+        activation: Some(Activation {
+            epoch,
+            copy: copy.to_owned(),
+            dc: dc.clone(),
+            at: now,
+        }),
         reason: format!("the copy {copy} replaces the database"),
         ..status
     }

@@ -49,11 +49,20 @@ impl Effect {
 }
 
 pub(super) fn keep(reason: impl Into<String>) -> Decision {
-    Decision::Keep { reason: reason.into() }
+    Decision::Keep {
+        reason: reason.into(),
+    }
 }
 
 pub(super) fn change(view: &View, status: UnitStatus, reason: String) -> Change {
-    Change { status: UnitStatus { reason, since: view.wall, ..status }, operations: Vec::new() }
+    Change {
+        status: UnitStatus {
+            reason,
+            since: view.wall,
+            ..status
+        },
+        operations: Vec::new(),
+    }
 }
 
 impl Change {
@@ -74,7 +83,12 @@ impl Change {
             reason: self.status.reason.clone(),
             rules: Vec::new(),
         };
-        self.operations.push(Effect { id, create, state, event });
+        self.operations.push(Effect {
+            id,
+            create,
+            state,
+            event,
+        });
         self
     }
 
@@ -101,5 +115,8 @@ impl Change {
 
 /// A change that preserves the phase and its `since` time.
 pub(super) fn change_within_phase(status: UnitStatus, reason: String) -> Decision {
-    Decision::Change(Box::new(Change { status: UnitStatus { reason, ..status }, operations: Vec::new() }))
+    Decision::Change(Box::new(Change {
+        status: UnitStatus { reason, ..status },
+        operations: Vec::new(),
+    }))
 }

@@ -29,21 +29,32 @@ pub fn check_force_promote(view: &View, to: &DcId) -> Result<String, Rejection> 
         return check_force_after_restore(view, to);
     }
     if !spec.replicas.contains(to) || to == home {
-        return rejected(Rule::TargetReady, format!("{to} has no standby of the unit"));
+        return rejected(
+            Rule::TargetReady,
+            format!("{to} has no standby of the unit"),
+        );
     }
     if matches!(status.phase, Phase::Initializing | Phase::Sealing { .. }) {
         return rejected(Rule::OneOperation, format!("the unit is {}", status.phase));
     }
     if status.forced.is_some() {
-        return rejected(Rule::OneOperation, "a forced promotion is already in progress".to_owned());
+        return rejected(
+            Rule::OneOperation,
+            "a forced promotion is already in progress".to_owned(),
+        );
     }
     let lost_data = |report: &ReplicaReport| {
         // A starting agent reports absent data until it has opened the replica.
         let observed = report.revision > Revision(0) || report.error.is_some();
-        status.phase == Phase::Electing && observed && (is_unusable(report) || view.has_lost_wal(report))
+        status.phase == Phase::Electing
+            && observed
+            && (is_unusable(report) || view.has_lost_wal(report))
     };
     if view.fresh(home).is_some_and(|report| !lost_data(report)) {
-        return rejected(Rule::OneHome, format!("{home} is reporting and its data is complete"));
+        return rejected(
+            Rule::OneHome,
+            format!("{home} is reporting and its data is complete"),
+        );
     }
     if view.promised_ms() > 0 {
         return rejected(
@@ -53,7 +64,12 @@ pub fn check_force_promote(view: &View, to: &DcId) -> Result<String, Rejection> 
     }
     match view.fresh(to).map(is_unusable) {
         Some(false) => {}
-        Some(true) => return rejected(Rule::TargetReady, format!("{to} has no data that can be promoted")),
+        Some(true) => {
+            return rejected(
+                Rule::TargetReady,
+                format!("{to} has no data that can be promoted"),
+            );
+        }
         None => return rejected(Rule::TargetReady, format!("{to} is unreachable")),
     }
     match proven_candidate(view) {
@@ -69,15 +85,24 @@ pub fn check_force_promote(view: &View, to: &DcId) -> Result<String, Rejection> 
 fn check_force_after_restore(view: &View, to: &DcId) -> Result<String, Rejection> {
     let rejected = |rule, reason: String| Err(reject(rule, reason));
     if view.unit.status.forced.is_some() {
-        return rejected(Rule::OneOperation, "a forced promotion is already in progress".to_owned());
+        return rejected(
+            Rule::OneOperation,
+            "a forced promotion is already in progress".to_owned(),
+        );
     }
     let replicas = &view.unit.spec.replicas;
     let has_data = |report: &ReplicaReport| matches!(report.data, DataState::Present { .. });
     if !replicas.contains(to) || !view.fresh(to).is_some_and(has_data) {
-        return rejected(Rule::TargetReady, format!("{to} is unreachable or has no data"));
+        return rejected(
+            Rule::TargetReady,
+            format!("{to} is unreachable or has no data"),
+        );
     }
-    let missing: Vec<&str> =
-        replicas.iter().filter(|dc| view.fresh(dc).is_none()).map(DcId::as_str).collect();
+    let missing: Vec<&str> = replicas
+        .iter()
+        .filter(|dc| view.fresh(dc).is_none())
+        .map(DcId::as_str)
+        .collect();
     if missing.is_empty() {
         return rejected(
             Rule::NothingLost,
@@ -85,12 +110,18 @@ fn check_force_after_restore(view: &View, to: &DcId) -> Result<String, Rejection
         );
     }
     let missing = missing.join(", ");
-    Ok(format!("the unit's record was restored and may be stale; {missing} may hold later commits"))
+    Ok(format!(
+        "the unit's record was restored and may be stale; {missing} may hold later commits"
+    ))
 }
 
 /// The status that makes the controller promote `to` without proof, on behalf of an approved operation.
 pub fn force(unit: &Unit, to: &DcId, operation: OperationId) -> UnitStatus {
-    UnitStatus { forced: Some(to.clone()), operation: Some(operation), ..unit.status.clone() }
+    UnitStatus {
+        forced: Some(to.clone()),
+        operation: Some(operation),
+        ..unit.status.clone()
+    }
 }
 
 /// The standby that provably holds every acknowledged commit, or why there is none. This is a forecast from
@@ -104,9 +135,12 @@ pub fn proven_candidate(view: &View) -> Result<DcId, String> {
 /// Flap protection applies only to strict units, because it does not otherwise block the loss of a whole data
 /// center.
 pub fn automatic_target(view: &View) -> Result<DcId, Rejection> {
-    let complete = complete_now(view).map_err(|missing| reject(Rule::NothingLost, missing.to_string()))?;
+    let complete =
+        complete_now(view).map_err(|missing| reject(Rule::NothingLost, missing.to_string()))?;
     let blocker = complete.iter().find_map(|dc| may_take_over(view, dc).err());
-    let fit = complete.into_iter().filter(|dc| may_take_over(view, dc).is_ok());
+    let fit = complete
+        .into_iter()
+        .filter(|dc| may_take_over(view, dc).is_ok());
     let most_advanced = longest(view, fit)
         .ok_or_else(|| blocker.unwrap_or_else(|| reject(Rule::NothingLost, NO_CANDIDATE)))?;
     if view.unit.status.is_in_home_region(&most_advanced) {
@@ -116,16 +150,22 @@ pub fn automatic_target(view: &View) -> Result<DcId, Rejection> {
     // Standbys report at different moments, so the last to report seems to be ahead. The primary sees them all at once.
     let is_caught_up = |dc: &&DcId| {
         let standby = view.home_standbys().and_then(|standbys| standbys.get(*dc));
-        standby.is_some_and(|standby| standby.streaming && standby.lag_bytes <= IN_TRANSIT_BYTES_MAX)
+        standby
+            .is_some_and(|standby| standby.streaming && standby.lag_bytes <= IN_TRANSIT_BYTES_MAX)
     };
-    Ok(followers_in_home_region(view).find(is_caught_up).cloned().unwrap_or(most_advanced))
+    Ok(followers_in_home_region(view)
+        .find(is_caught_up)
+        .cloned()
+        .unwrap_or(most_advanced))
 }
 
 /// The standbys in the home's region that still follow it, and are fit to take over.
 fn followers_in_home_region<'a>(view: &'a View<'a>) -> impl Iterator<Item = &'a DcId> {
     view.others().filter(move |dc| {
         view.unit.status.is_in_home_region(dc)
-            && view.fresh(dc).is_some_and(|report| is_following(report) && report.health.damage.is_none())
+            && view
+                .fresh(dc)
+                .is_some_and(|report| is_following(report) && report.health.damage.is_none())
             && may_take_over(view, dc).is_ok()
     })
 }
@@ -142,8 +182,16 @@ fn complete_now(view: &View) -> Result<BTreeSet<DcId>, Unproven> {
             let report = view.fresh(dc).filter(|report| !is_unusable(report))?;
             // A former primary's data proves its epoch alone, so it must not be counted as an ordinary
             // member.
-            let DataState::Present { primary_epoch } = report.data else { return None };
-            Some((dc.clone(), Detached { position: report.position.unwrap_or_default(), primary_epoch }))
+            let DataState::Present { primary_epoch } = report.data else {
+                return None;
+            };
+            Some((
+                dc.clone(),
+                Detached {
+                    position: report.position.unwrap_or_default(),
+                    primary_epoch,
+                },
+            ))
         })
         .collect();
     complete(&view.unit.status.claims, &fresh)
@@ -151,9 +199,15 @@ fn complete_now(view: &View) -> Result<BTreeSet<DcId>, Unproven> {
 
 /// The replica with the highest WAL position, preferably in the home's region.
 fn longest(view: &View, among: impl DoubleEndedIterator<Item = DcId>) -> Option<DcId> {
-    let position = |dc: &DcId| view.fresh(dc).and_then(|report| report.position).unwrap_or_default();
+    let position = |dc: &DcId| {
+        view.fresh(dc)
+            .and_then(|report| report.position)
+            .unwrap_or_default()
+    };
     // max_by_key takes the last of equals; reversed, the first by name.
-    among.rev().max_by_key(|dc| (position(dc), view.unit.status.is_in_home_region(dc)))
+    among
+        .rev()
+        .max_by_key(|dc| (position(dc), view.unit.status.is_in_home_region(dc)))
 }
 
 /// Serving or holding → electing, if the primary has stopped, or its lease has expired and failover is
@@ -165,7 +219,13 @@ pub(super) fn lost_home(view: &View, memory: &ControllerState) -> Option<Decisio
         && seen.report.revision > Revision(0)
         && surely_not_primary(&seen.report.state)
     {
-        return Some(fail_over(view, format!("the primary in {home} has stopped ({})", seen.report.cause())));
+        return Some(fail_over(
+            view,
+            format!(
+                "the primary in {home} has stopped ({})",
+                seen.report.cause()
+            ),
+        ));
     }
     let reason = view.lapsed(memory)?;
     if view.promised_ms() > 0 {
@@ -177,8 +237,9 @@ pub(super) fn lost_home(view: &View, memory: &ControllerState) -> Option<Decisio
     if status.forced.is_none()
         && let Err(missing) = proven_candidate(view)
     {
-        let reason =
-            format!("{home} is unreachable and {reason}, but a failover cannot be proven: {missing}");
+        let reason = format!(
+            "{home} is unreachable and {reason}, but a failover cannot be proven: {missing}"
+        );
         return Some(blocked(Rule::NothingLost, reason));
     }
     let flap_verdict = if status.forced.is_some() {
@@ -189,7 +250,11 @@ pub(super) fn lost_home(view: &View, memory: &ControllerState) -> Option<Decisio
             Err(rejection) => return Some(keep(rejection.to_string())),
         }
     };
-    Some(begin_election(view, format!("{home} is unreachable and {reason}"), flap_verdict))
+    Some(begin_election(
+        view,
+        format!("{home} is unreachable and {reason}"),
+        flap_verdict,
+    ))
 }
 
 /// Any phase → electing under the next epoch, because the home is known not to serve.
@@ -205,7 +270,11 @@ fn begin_election(view: &View, reason: String, flap_verdict: Verdict) -> Decisio
     // A forced promotion continues; any other active operation is pre-empted.
     let forced = before.operation.clone().filter(|_| before.forced.is_some());
     let interrupted = before.operation.take().filter(|_| forced.is_none());
-    let status = UnitStatus { epoch, phase: Phase::Electing, ..before };
+    let status = UnitStatus {
+        epoch,
+        phase: Phase::Electing,
+        ..before
+    };
     let from = status.home.clone();
     let mut change = change(view, status, reason);
     let unit = UnitId::new(view.unit.metadata.name.clone()).ok();
@@ -228,23 +297,43 @@ pub(super) fn elect(view: &View, memory: &ControllerState) -> Decision {
     let status = &view.unit.status;
     let home = &status.home;
     let Some(fenced) = view.fenced(memory) else {
-        return blocked(Rule::OneHome, format!("the lease of {home} may not have expired yet"));
+        return blocked(
+            Rule::OneHome,
+            format!("the lease of {home} may not have expired yet"),
+        );
     };
     let one_home = Rule::OneHome.allows(format!(
         "{home} can no longer acknowledge commits: {fenced} (timing profile {})",
         status.timing
     ));
     let detached = view.detached();
-    let reachable: BTreeSet<DcId> =
-        view.unit.spec.replicas.iter().filter(|dc| view.fresh(dc).is_some()).cloned().collect();
+    let reachable: BTreeSet<DcId> = view
+        .unit
+        .spec
+        .replicas
+        .iter()
+        .filter(|dc| view.fresh(dc).is_some())
+        .cloned()
+        .collect();
     // A provably complete replica takes precedence over the forced target.
-    let forced =
-        status.forced.as_ref().filter(|dc| detached.contains_key(*dc) && reachable.contains(*dc)).cloned();
-    let unfit: Vec<Rejection> = reachable.iter().filter_map(|dc| may_take_over(view, dc).err()).collect();
-    let fit = reachable.into_iter().filter(|dc| may_take_over(view, dc).is_ok()).collect();
+    let forced = status
+        .forced
+        .as_ref()
+        .filter(|dc| detached.contains_key(*dc) && reachable.contains(*dc))
+        .cloned();
+    let unfit: Vec<Rejection> = reachable
+        .iter()
+        .filter_map(|dc| may_take_over(view, dc).err())
+        .collect();
+    let fit = reachable
+        .into_iter()
+        .filter(|dc| may_take_over(view, dc).is_ok())
+        .collect();
     let candidate = match (healthiest_winner(view, &detached, &fit), unfit.first()) {
         (Ok(Some(candidate)), _) => candidate,
-        (Ok(None) | Err(_), _) if forced.is_some() => return promote_unproven(view, forced, one_home),
+        (Ok(None) | Err(_), _) if forced.is_some() => {
+            return promote_unproven(view, forced, one_home);
+        }
         (Ok(None), Some(rejection)) => return keep(rejection.to_string()),
         (Ok(None), None) => {
             let why = "no replica that holds every acknowledged commit is reachable";
@@ -259,25 +348,33 @@ pub(super) fn elect(view: &View, memory: &ControllerState) -> Decision {
     // The standbys' final positions reveal whether the home has lost the end of its WAL.
     if candidate == *home
         && waited_ms < view.timing.fresh_ms
-        && view.others().filter_map(|dc| view.fresh(dc)).any(is_following)
+        && view
+            .others()
+            .filter_map(|dc| view.fresh(dc))
+            .any(is_following)
     {
         return keep("waiting for the standbys to report their final WAL positions");
     }
     let backoff_ms = memory.backoff_ms();
     if waited_ms < backoff_ms {
         let (count, cause) = (memory.failed_promotions, &status.reason);
-        return keep(format!("backing off for {backoff_ms} ms after {count} failed promotions: {cause}"));
+        return keep(format!(
+            "backing off for {backoff_ms} ms after {count} failed promotions: {cause}"
+        ));
     }
     if candidate != *home && !detached.contains_key(home) && is_restarting(view) {
-        return keep(format!("the unit is restarting and waiting for its home {home}"));
+        return keep(format!(
+            "the unit is restarting and waiting for its home {home}"
+        ));
     }
     let position = detached[&candidate].position;
     let nothing_lost = match unverified::abandoned_by(view, &candidate) {
         Some(interval) => {
             Rule::NothingLost.unknown(format!("{candidate} has WAL to {position}, but {interval}"))
         }
-        None => Rule::NothingLost
-            .allows(format!("{candidate} holds every acknowledged commit (WAL to {position})")),
+        None => Rule::NothingLost.allows(format!(
+            "{candidate} holds every acknowledged commit (WAL to {position})"
+        )),
     };
     let reason = nothing_lost.detail.clone();
     let seen = match may_take_over(view, &candidate) {
@@ -302,26 +399,39 @@ fn awaited_replica(
         return None;
     }
 
-    if let Some(report) = view.fresh(home).filter(|_| waited_ms < view.timing.home_grace_ms) {
+    if let Some(report) = view
+        .fresh(home)
+        .filter(|_| waited_ms < view.timing.home_grace_ms)
+    {
         if memory.home_stopped_cleanly {
-            return Some(format!("{home} shut down cleanly; waiting for it to restart"));
+            return Some(format!(
+                "{home} shut down cleanly; waiting for it to restart"
+            ));
         }
         // Behind a one-way partition, a home reports but never learns of the election.
         let takes_part = report.epoch_seen == status.epoch || waited_ms < 2 * view.timing.renew_ms;
         if memory.home_stalled && takes_part && report.error.is_none() {
-            return Some(format!("{home} stalled until its lease expired; waiting for it to restart"));
+            return Some(format!(
+                "{home} stalled until its lease expired; waiting for it to restart"
+            ));
         }
     }
 
     let nearer = followers_in_home_region(view).next()?;
-    (!status.is_in_home_region(candidate) && waited_ms < view.timing.renew_ms)
-        .then(|| format!("waiting for the final WAL position of {nearer}, which is in the region of {home}"))
+    (!status.is_in_home_region(candidate) && waited_ms < view.timing.renew_ms).then(|| {
+        format!("waiting for the final WAL position of {nearer}, which is in the region of {home}")
+    })
 }
 
 /// True if all other replicas are restarting (see [`crate::restart`]) and the home is not known to have lost its data.
 fn is_restarting(view: &View) -> bool {
-    let observed = |dc| view.fresh(dc).filter(|report| report.revision > Revision(0));
-    view.others().filter_map(observed).all(|report| report.health.restarting)
+    let observed = |dc| {
+        view.fresh(dc)
+            .filter(|report| report.revision > Revision(0))
+    };
+    view.others()
+        .filter_map(observed)
+        .all(|report| report.health.restarting)
         && !observed(&view.unit.status.home).is_some_and(is_unusable)
 }
 
@@ -333,16 +443,33 @@ fn healthiest_winner(
 ) -> Result<Option<DcId>, Unproven> {
     let (claims, home) = (claims_to_prove(view, detached), &view.unit.status.home);
     // After an override of the sync set, the former primary may hold commits that no other replica has.
-    let unverified = view.unit.status.open_unverified().map(|interval| &interval.dc);
+    let unverified = view
+        .unit
+        .status
+        .open_unverified()
+        .map(|interval| &interval.dc);
     let mut undamaged = candidates.clone();
     undamaged.retain(|dc| {
-        unverified == Some(dc) || view.fresh(dc).is_some_and(|report| report.health.damage.is_none())
+        unverified == Some(dc)
+            || view
+                .fresh(dc)
+                .is_some_and(|report| report.health.damage.is_none())
     });
     let mut running = undamaged.clone();
-    running.retain(|dc| dc == home || view.fresh(dc).is_some_and(|report| !report.health.restarting));
-    let among =
-        |candidates| winner(&claims, detached, candidates, home, |dc| view.unit.status.is_in_home_region(dc));
-    Ok(among(&running)?.or(among(&undamaged)?).or(among(candidates)?))
+    running.retain(|dc| {
+        dc == home
+            || view
+                .fresh(dc)
+                .is_some_and(|report| !report.health.restarting)
+    });
+    let among = |candidates| {
+        winner(&claims, detached, candidates, home, |dc| {
+            view.unit.status.is_in_home_region(dc)
+        })
+    };
+    Ok(among(&running)?
+        .or(among(&undamaged)?)
+        .or(among(candidates)?))
 }
 
 /// Promotes the forced target. Its operation already records the potential data loss.
@@ -363,8 +490,18 @@ pub(super) fn cancel_forced_promotion(view: &View) -> Option<Decision> {
     if status.forced.is_none() || view.home_standbys().is_none() {
         return None;
     }
-    let reason = format!("{} is reporting again; the forced promotion is cancelled", status.home);
-    let mut change = change(view, UnitStatus { forced: None, ..status.clone() }, reason);
+    let reason = format!(
+        "{} is reporting again; the forced promotion is cancelled",
+        status.home
+    );
+    let mut change = change(
+        view,
+        UnitStatus {
+            forced: None,
+            ..status.clone()
+        },
+        reason,
+    );
     change.status.since = status.since;
     change = change.update_operation(OperationState::Failed);
     change.status.operation = None;
@@ -379,12 +516,19 @@ fn blocked(rule: Rule, reason: impl Into<String>) -> Decision {
 pub(super) fn primary_terminated(view: &View) -> Option<Decision> {
     let status = &view.unit.status;
     let report = &view.reports.get(&status.home)?.report;
-    let was_promoted =
-        matches!(report.data, DataState::Present { primary_epoch } if primary_epoch >= Some(status.epoch));
-    let terminated =
-        report.revision >= view.unit.metadata.revision && was_promoted && surely_not_primary(&report.state);
+    let was_promoted = matches!(report.data, DataState::Present { primary_epoch } if primary_epoch >= Some(status.epoch));
+    let terminated = report.revision >= view.unit.metadata.revision
+        && was_promoted
+        && surely_not_primary(&report.state);
     terminated.then(|| {
-        fail_over(view, format!("the new primary in {} has stopped ({})", status.home, report.cause()))
+        fail_over(
+            view,
+            format!(
+                "the new primary in {} has stopped ({})",
+                status.home,
+                report.cause()
+            ),
+        )
     })
 }
 
@@ -401,10 +545,21 @@ pub(super) fn failed_promotion(view: &View, memory: &ControllerState) -> Option<
         // A primary that cannot confirm its sync set needs a standby; another election would not help.
         let leads = matches!(report.state, ReplicaState::Primary { .. });
         let overdue = view.now_ms.saturating_sub(memory.phase_since_ms) > timing.promote_ms_max;
-        return (overdue && !leads)
-            .then(|| fail_over(view, format!("{home} was not promoted in time ({})", report.cause())));
+        return (overdue && !leads).then(|| {
+            fail_over(
+                view,
+                format!("{home} was not promoted in time ({})", report.cause()),
+            )
+        });
     }
-    let lapse_ms = memory.granted_ms(home).max(memory.phase_since_ms) + timing.lease_ms + timing.margin_ms;
-    (view.now_ms > lapse_ms && (status.forced.is_some() || proven_candidate(view).is_ok()))
-        .then(|| fail_over(view, format!("{home} is unreachable and its lease has expired")))
+    let lapse_ms =
+        memory.granted_ms(home).max(memory.phase_since_ms) + timing.lease_ms + timing.margin_ms;
+    (view.now_ms > lapse_ms && (status.forced.is_some() || proven_candidate(view).is_ok())).then(
+        || {
+            fail_over(
+                view,
+                format!("{home} is unreachable and its lease has expired"),
+            )
+        },
+    )
 }

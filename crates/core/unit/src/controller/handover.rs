@@ -21,8 +21,11 @@ fn ownership(status: &mut UnitStatus) -> &mut Ownership {
 /// Records that replication with `peer` starts under the unit's current epoch.
 pub fn link(status: &mut UnitStatus, peer: &UnitId) {
     let is_upgrade = status.link().is_some_and(|link| link.is_upgrade);
-    ownership(status).link =
-        Some(ReplicationLink { peer: peer.clone(), epoch: Some(status.epoch), is_upgrade });
+    ownership(status).link = Some(ReplicationLink {
+        peer: peer.clone(),
+        epoch: Some(status.epoch),
+        is_upgrade,
+    });
 }
 
 /// Ends replication, and with it any handover.
@@ -38,12 +41,23 @@ pub fn unlink(status: &mut UnitStatus) {
 pub fn check_link(source: &Unit, target: &Unit) -> Result<(), String> {
     for (unit, peer) in [(source, target), (target, source)] {
         let (name, status) = (unit.name(), &unit.status);
-        match status.link().filter(|link| link.peer.as_str() == peer.name()).and_then(|link| link.epoch) {
+        match status
+            .link()
+            .filter(|link| link.peer.as_str() == peer.name())
+            .and_then(|link| link.epoch)
+        {
             Some(epoch) if epoch == status.epoch && status.phase == Phase::Serving => {}
             Some(_) => {
-                return Err(format!("the primary of {name} has changed, which ends logical replication"));
+                return Err(format!(
+                    "the primary of {name} has changed, which ends logical replication"
+                ));
             }
-            None => return Err(format!("the replication of {name} with {} was interrupted", peer.name())),
+            None => {
+                return Err(format!(
+                    "the replication of {name} with {} was interrupted",
+                    peer.name()
+                ));
+            }
         }
     }
     Ok(())
@@ -51,7 +65,10 @@ pub fn check_link(source: &Unit, target: &Unit) -> Result<(), String> {
 
 /// Makes gateways hold the source's requests.
 pub fn hold(source: &mut UnitStatus, now: Timestamp) {
-    ownership(source).handover.get_or_insert(Handover { since: now, is_fenced: false });
+    ownership(source).handover.get_or_insert(Handover {
+        since: now,
+        is_fenced: false,
+    });
 }
 
 /// Makes the source's agent close the fence. It has no effect after a cancellation.
@@ -86,7 +103,10 @@ pub fn commit(
     check_link(source, target)?;
     let (mut kept, moved) = (expand(&source.spec.slots), expand(slots));
     if !source.status.is_fenced() || moved.iter().any(|slot| kept.binary_search(slot).is_err()) {
-        return Err(format!("{} is not fenced, or does not own the slots", source.name()));
+        return Err(format!(
+            "{} is not fenced, or does not own the slots",
+            source.name()
+        ));
     }
     kept.retain(|slot| moved.binary_search(slot).is_err());
     let is_split = !kept.is_empty();
@@ -100,7 +120,10 @@ pub fn commit(
             .link
             .take()
             .filter(|_| !is_split)
-            .map(|link| ReplicationLink { is_upgrade: true, ..link });
+            .map(|link| ReplicationLink {
+                is_upgrade: true,
+                ..link
+            });
     }
     Ok(())
 }
@@ -117,5 +140,8 @@ pub fn expired(status: &UnitStatus, now: Timestamp) -> Option<UnitStatus> {
 
 pub(super) fn expire(view: &View) -> Option<Decision> {
     let status = expired(&view.unit.status, view.wall)?;
-    Some(change_within_phase(status, "the handover of slots was cancelled".to_owned()))
+    Some(change_within_phase(
+        status,
+        "the handover of slots was cancelled".to_owned(),
+    ))
 }

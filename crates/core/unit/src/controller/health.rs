@@ -19,8 +19,8 @@ pub(crate) fn unfit_target(view: &View, to: &DcId) -> Option<String> {
         return Some(format!("the replica in {to} is being rebuilt"));
     }
     let replay = health.replay?;
-    let lags =
-        replay.lag_bytes > view.timing.join_lag_bytes_max || replay.lag_ms > view.timing.seal_ms_max / 2;
+    let lags = replay.lag_bytes > view.timing.join_lag_bytes_max
+        || replay.lag_ms > view.timing.seal_ms_max / 2;
     let (state, remedy) = match replay.mode {
         ReplayMode::Paused => ("paused", "run `SELECT pg_wal_replay_resume()` there"),
         ReplayMode::Delayed => ("delayed", "reset recovery_min_apply_delay there"),
@@ -35,7 +35,8 @@ pub(crate) fn unfit_target(view: &View, to: &DcId) -> Option<String> {
 
 /// True if the replica cannot take part in an election: it has no data, or damage hides its WAL position.
 pub(super) fn is_unusable(report: &ReplicaReport) -> bool {
-    report.data == DataState::Absent || (report.health.damage.is_some() && report.position.is_none())
+    report.data == DataState::Absent
+        || (report.health.damage.is_some() && report.position.is_none())
 }
 
 /// Checks an operator's request to rebuild the replica in `dc` and returns what to store in the unit's record. Repeating
@@ -62,12 +63,25 @@ pub fn request_rebuild(view: &View, dc: &DcId) -> Result<RebuildRequest, Rejecti
         );
         return Err(reject(Rule::NothingLost, reason));
     };
-    if let Some(request) = view.others().find_map(|other| pending(unit, other, &view.fresh(other)?.health)) {
-        let reason = format!("the replica in {} is being rebuilt; retry when it has finished", request.dc);
-        return if request.dc == *dc { Ok(request.clone()) } else { Err(reject(Rule::OneOperation, reason)) };
+    if let Some(request) = view
+        .others()
+        .find_map(|other| pending(unit, other, &view.fresh(other)?.health))
+    {
+        let reason = format!(
+            "the replica in {} is being rebuilt; retry when it has finished",
+            request.dc
+        );
+        return if request.dc == *dc {
+            Ok(request.clone())
+        } else {
+            Err(reject(Rule::OneOperation, reason))
+        };
     }
     if matches!(status.phase, Phase::Holding { .. }) {
-        return Err(reject(Rule::OneOperation, "the unit is moving; retry when it is serving"));
+        return Err(reject(
+            Rule::OneOperation,
+            "the unit is moving; retry when it is serving",
+        ));
     }
     let mut streaming = streaming_of(standbys);
     let healthy = streaming.remove(dc) && report.health.damage.is_none();
@@ -80,5 +94,9 @@ pub fn request_rebuild(view: &View, dc: &DcId) -> Result<RebuildRequest, Rejecti
         );
         return Err(reject(Rule::ServingMinimum, reason));
     }
-    Ok(RebuildRequest { dc: dc.clone(), epoch: status.epoch, requested_at: view.wall })
+    Ok(RebuildRequest {
+        dc: dc.clone(),
+        epoch: status.epoch,
+        requested_at: view.wall,
+    })
 }

@@ -52,8 +52,9 @@ fn transition(view: &View, memory: &ControllerState) -> Decision {
     if status.epoch == UNKNOWN_EPOCH {
         return recover_epoch(view);
     }
-    if let Some(decision) =
-        detect_stale_record(view).or_else(|| unverified::track(view)).or_else(|| lengthen_lease(view))
+    if let Some(decision) = detect_stale_record(view)
+        .or_else(|| unverified::track(view))
+        .or_else(|| lengthen_lease(view))
     {
         return decision;
     }
@@ -63,7 +64,9 @@ fn transition(view: &View, memory: &ControllerState) -> Decision {
             .or_else(|| primary_terminated(view))
             .unwrap_or_else(|| {
                 let home = &status.home;
-                let activity = view.fresh(home).map_or("its agent is not reporting", |r| r.cause());
+                let activity = view
+                    .fresh(home)
+                    .map_or("its agent is not reporting", |r| r.cause());
                 keep(format!("{home} is initializing the unit: {activity}"))
             }),
         Phase::Serving => lost_home(view, memory)
@@ -89,6 +92,13 @@ fn transition(view: &View, memory: &ControllerState) -> Decision {
 fn lengthen_lease(view: &View) -> Option<Decision> {
     let status = &view.unit.status;
     let timing = view.context.timing;
-    (timing > status.timing)
-        .then(|| change_within_phase(UnitStatus { timing, ..status.clone() }, status.reason.clone()))
+    (timing > status.timing).then(|| {
+        change_within_phase(
+            UnitStatus {
+                timing,
+                ..status.clone()
+            },
+            status.reason.clone(),
+        )
+    })
 }

@@ -38,11 +38,19 @@ fn not_ready(view: &View, to: &DcId) -> Option<String> {
     };
     match standbys.get(to) {
         Some(s) if s.streaming && s.lag_bytes <= view.timing.join_lag_bytes_max => {}
-        Some(s) if !s.streaming => return Some(format!("the replica in {to} is still catching up")),
+        Some(s) if !s.streaming => {
+            return Some(format!("the replica in {to} is still catching up"));
+        }
         Some(s) => return Some(format!("the replica in {to} lags by {} bytes", s.lag_bytes)),
-        None => return Some(format!("the replica in {to} is not connected to its primary")),
+        None => {
+            return Some(format!(
+                "the replica in {to} is not connected to its primary"
+            ));
+        }
     }
-    let in_set = status.desired_set().is_some_and(|set| set.required_acks == 0 || set.members.contains(to));
+    let in_set = status
+        .desired_set()
+        .is_some_and(|set| set.required_acks == 0 || set.members.contains(to));
     if view.is_evicting(to) {
         return Some(format!("the replica in {to} is moving to another host"));
     }
@@ -75,7 +83,11 @@ pub(super) fn begin_move(view: &View) -> Option<Decision> {
             )));
         }
         let phase = Phase::Holding { to: to.clone() };
-        let status = UnitStatus { phase, operation: Some(id.clone()), ..status };
+        let status = UnitStatus {
+            phase,
+            operation: Some(id.clone()),
+            ..status
+        };
         let reason = format!("{} requested a move to {to}", requested.spec.requested_by);
         return Some(
             change(view, status, reason)
@@ -92,8 +104,16 @@ pub(super) fn begin_move(view: &View) -> Option<Decision> {
         reason: why.to_string(),
         rules,
     };
-    let effect = Effect { id, create: None, state: OperationState::Failed, event };
-    Some(Decision::Change(Box::new(Change { status, operations: vec![effect] })))
+    let effect = Effect {
+        id,
+        create: None,
+        state: OperationState::Failed,
+        event,
+    };
+    Some(Decision::Change(Box::new(Change {
+        status,
+        operations: vec![effect],
+    })))
 }
 
 /// Describes each gateway that does not hold the unit's requests yet, or still has some in flight.
@@ -103,9 +123,17 @@ pub fn undrained_gateways(view: &View) -> Vec<String> {
     // and it retries them.
     let alive_ms_max = view.timing.gateway_alive_ms();
     let mut waiting = Vec::new();
-    for (dc, seen) in view.gateways.iter().filter(|(_, seen)| seen.age_ms <= alive_ms_max) {
-        let in_flight =
-            unit.as_ref().ok().and_then(|unit| seen.report.in_flight.get(unit)).copied().unwrap_or(0);
+    for (dc, seen) in view
+        .gateways
+        .iter()
+        .filter(|(_, seen)| seen.age_ms <= alive_ms_max)
+    {
+        let in_flight = unit
+            .as_ref()
+            .ok()
+            .and_then(|unit| seen.report.in_flight.get(unit))
+            .copied()
+            .unwrap_or(0);
         if seen.report.table < view.unit.metadata.revision {
             waiting.push(format!("gateway {dc} is not holding requests yet"));
         } else if in_flight > 0 {
@@ -119,17 +147,32 @@ pub fn undrained_gateways(view: &View) -> Vec<String> {
 pub(super) fn hold(view: &View, memory: &ControllerState, to: &DcId) -> Decision {
     let (status, waiting) = (view.unit.status.clone(), undrained_gateways(view));
     if waiting.is_empty() {
-        let status = UnitStatus { phase: Phase::Sealing { to: to.clone() }, ..status };
+        let status = UnitStatus {
+            phase: Phase::Sealing { to: to.clone() },
+            ..status
+        };
         let reason = "all gateways are holding requests and none is in flight".to_owned();
-        return change(view, status, reason).update_operation(OperationState::Running).decide();
+        return change(view, status, reason)
+            .update_operation(OperationState::Running)
+            .decide();
     }
     let waiting = waiting.join(", ");
     if view.now_ms.saturating_sub(memory.phase_since_ms) <= view.timing.drain_ms_max {
         return keep(waiting);
     }
-    let reason = format!("the move was aborted: {waiting} after {} ms", view.timing.drain_ms_max);
-    let mut rollback = change(view, UnitStatus { phase: Phase::Serving, ..status }, reason)
-        .update_operation(OperationState::Failed);
+    let reason = format!(
+        "the move was aborted: {waiting} after {} ms",
+        view.timing.drain_ms_max
+    );
+    let mut rollback = change(
+        view,
+        UnitStatus {
+            phase: Phase::Serving,
+            ..status
+        },
+        reason,
+    )
+    .update_operation(OperationState::Failed);
     rollback.status.operation = None;
     rollback.decide()
 }
@@ -137,8 +180,12 @@ pub(super) fn hold(view: &View, memory: &ControllerState, to: &DcId) -> Decision
 /// Sealing → promoting once the target has replayed past the shutdown checkpoint; → electing if the seal failed.
 pub(super) fn seal(view: &View, memory: &ControllerState, to: &DcId) -> Decision {
     let home = &view.unit.status.home;
-    let current_report =
-        |dc| view.reports.get(dc).map(|s| &s.report).filter(|r| r.revision >= view.unit.metadata.revision);
+    let current_report = |dc| {
+        view.reports
+            .get(dc)
+            .map(|s| &s.report)
+            .filter(|r| r.revision >= view.unit.metadata.revision)
+    };
     let overdue = view.now_ms.saturating_sub(memory.phase_since_ms) > view.timing.seal_ms_max;
     let sealed = match current_report(home).map(|report| &report.state) {
         Some(ReplicaState::Stopped { sealed: Some(at) }) => *at,
@@ -146,7 +193,10 @@ pub(super) fn seal(view: &View, memory: &ControllerState, to: &DcId) -> Decision
             return fail_over(view, "the primary did not shut down cleanly".to_owned());
         }
         _ if overdue => {
-            let reason = format!("the primary was not sealed within {} ms", view.timing.seal_ms_max);
+            let reason = format!(
+                "the primary was not sealed within {} ms",
+                view.timing.seal_ms_max
+            );
             return fail_over(view, reason);
         }
         _ => return keep(format!("{home} is being sealed")),
@@ -159,8 +209,9 @@ pub(super) fn seal(view: &View, memory: &ControllerState, to: &DcId) -> Decision
     if caught_up {
         let reason = format!("{to} has replayed the last record of {home} (at {sealed})");
         let timing = view.unit.status.timing;
-        let one_home = Rule::OneHome
-            .allows(format!("{home} was sealed and ended at {sealed} (timing profile {timing})"));
+        let one_home = Rule::OneHome.allows(format!(
+            "{home} was sealed and ended at {sealed} (timing profile {timing})"
+        ));
         let rules = vec![one_home, Rule::NothingLost.allows(reason.as_str())];
         return promote(view, to, reason, Proof::Complete, rules);
     }
@@ -170,5 +221,7 @@ pub(super) fn seal(view: &View, memory: &ControllerState, to: &DcId) -> Decision
             format!("{to} did not receive the last record of {home} (at {sealed}) in time"),
         );
     }
-    keep(format!("{to} has yet to replay the last record of {home} (at {sealed})"))
+    keep(format!(
+        "{to} has yet to replay the last record of {home} (at {sealed})"
+    ))
 }

@@ -33,7 +33,11 @@ pub(super) fn promote(
 ) -> Decision {
     let mut before = view.unit.status.clone();
     // An election has raised the epoch already; a move raises it here.
-    let epoch = if before.phase == Phase::Electing { before.epoch } else { before.epoch.next() };
+    let epoch = if before.phase == Phase::Electing {
+        before.epoch
+    } else {
+        before.epoch.next()
+    };
     if proof == Proof::Waived || unverified::abandoned_by(view, to).is_some() {
         before.unproven_epoch = Some(epoch);
     }
@@ -58,11 +62,18 @@ pub(super) fn promote(
     claims.push(Claim {
         epoch,
         primary: to.clone(),
-        set: SyncSet { members, required_acks: required_acks(view) },
+        set: SyncSet {
+            members,
+            required_acks: required_acks(view),
+        },
     });
     let failed_over = before.phase == Phase::Electing && *to != from;
     let last_failover = if failed_over {
-        Some(record_failover(before.last_failover.as_ref(), &from, view.wall))
+        Some(record_failover(
+            before.last_failover.as_ref(),
+            &from,
+            view.wall,
+        ))
     } else {
         before.last_failover.clone()
     };
@@ -80,15 +91,24 @@ pub(super) fn promote(
         unverified,
         ..before
     };
-    change(view, status, reason).update_operation(OperationState::Running).with_verdicts(verdicts).decide()
+    change(view, status, reason)
+        .update_operation(OperationState::Running)
+        .with_verdicts(verdicts)
+        .decide()
 }
 
 /// True if the replica is reporting and can follow a new primary without a rewind or rebuild.
 fn will_follow(view: &View, dc: &DcId) -> bool {
-    let Some(report) = view.fresh(dc) else { return false };
+    let Some(report) = view.fresh(dc) else {
+        return false;
+    };
     let never_promoted = matches!(report.data, DataState::Present { primary_epoch } if primary_epoch < Some(view.unit.status.epoch))
         && *dc != view.unit.status.home;
-    never_promoted && matches!(report.state, ReplicaState::Following { .. } | ReplicaState::Detached { .. })
+    never_promoted
+        && matches!(
+            report.state,
+            ReplicaState::Following { .. } | ReplicaState::Detached { .. }
+        )
 }
 
 /// The number of standbys that must acknowledge a commit.
@@ -103,8 +123,12 @@ pub(super) fn required_acks(view: &View) -> u8 {
 pub(super) fn start_serving(view: &View) -> Option<Decision> {
     let status = &view.unit.status;
     let wanted = status.desired_set()?;
-    let ReplicaState::Primary { epoch, open: true, confirmed: Some(confirmed), .. } =
-        &view.fresh(&status.home)?.state
+    let ReplicaState::Primary {
+        epoch,
+        open: true,
+        confirmed: Some(confirmed),
+        ..
+    } = &view.fresh(&status.home)?.state
     else {
         return None;
     };
@@ -113,7 +137,11 @@ pub(super) fn start_serving(view: &View) -> Option<Decision> {
     }
     let claims = status.claims.last().cloned().into_iter().collect();
     let reason = format!("{} serves under epoch {epoch}", status.home);
-    let status = UnitStatus { phase: Phase::Serving, claims, ..status.clone() };
+    let status = UnitStatus {
+        phase: Phase::Serving,
+        claims,
+        ..status.clone()
+    };
     let mut change = change(view, status, reason).update_operation(OperationState::Succeeded);
     change.status.operation = None;
     Some(change.decide())
@@ -127,7 +155,14 @@ pub(super) fn claims_to_prove(view: &View, detached: &BTreeMap<DcId, Detached>) 
     let never_promoted = |claim: &Claim| {
         claim.primary == status.home
             && claim.epoch.next() == status.epoch
-            && detached.get(&status.home).is_some_and(|home| home.primary_epoch < Some(claim.epoch))
+            && detached
+                .get(&status.home)
+                .is_some_and(|home| home.primary_epoch < Some(claim.epoch))
     };
-    status.claims.iter().filter(|claim| !never_promoted(claim)).cloned().collect()
+    status
+        .claims
+        .iter()
+        .filter(|claim| !never_promoted(claim))
+        .cloned()
+        .collect()
 }

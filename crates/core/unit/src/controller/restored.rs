@@ -24,9 +24,19 @@ use crate::view::View;
 pub const UNKNOWN_EPOCH: Epoch = Epoch(0);
 
 /// Resets a possibly stale status, keeping only the last known home and the loss history.
-pub fn mark_stale(spec: &UnitSpec, status: &UnitStatus, reason: String, wall: Timestamp) -> UnitStatus {
-    let recorded_epoch =
-        status.claims.iter().map(|claim| claim.epoch).max().unwrap_or_default().max(status.epoch);
+pub fn mark_stale(
+    spec: &UnitSpec,
+    status: &UnitStatus,
+    reason: String,
+    wall: Timestamp,
+) -> UnitStatus {
+    let recorded_epoch = status
+        .claims
+        .iter()
+        .map(|claim| claim.epoch)
+        .max()
+        .unwrap_or_default()
+        .max(status.epoch);
     UnitStatus {
         epoch: UNKNOWN_EPOCH,
         home: status.home.clone(),
@@ -54,12 +64,21 @@ pub fn mark_stale(spec: &UnitSpec, status: &UnitStatus, reason: String, wall: Ti
 /// The claim that every acknowledged commit is on at least one replica. Proving it needs all replicas, or the
 /// epoch's primary.
 fn any_replica_claim(spec: &UnitSpec, epoch: Epoch, primary: DcId) -> Claim {
-    Claim { epoch, primary, set: SyncSet { members: spec.replicas.clone(), required_acks: 1 } }
+    Claim {
+        epoch,
+        primary,
+        set: SyncSet {
+            members: spec.replicas.clone(),
+            required_acks: 1,
+        },
+    }
 }
 
 /// The highest epoch that a replica's agent or its data has seen.
 fn highest_epoch(report: &ReplicaReport) -> Epoch {
-    report.epoch_seen.max(promoted_epoch(report).unwrap_or_default())
+    report
+        .epoch_seen
+        .max(promoted_epoch(report).unwrap_or_default())
 }
 
 /// The highest epoch under which a replica's data was promoted, if any.
@@ -79,12 +98,20 @@ fn is_unreadable(report: &ReplicaReport) -> bool {
 /// record is stale, the write fails its revision check.
 pub(super) fn detect_stale_record(view: &View) -> Option<Decision> {
     let status = &view.unit.status;
-    let reports = view.unit.spec.replicas.iter().filter_map(|dc| Some((dc, view.reports.get(dc)?)));
-    let (dc, highest) =
-        reports.map(|(dc, report)| (dc, highest_epoch(&report.report))).max_by_key(|(_, epoch)| *epoch)?;
+    let reports = view
+        .unit
+        .spec
+        .replicas
+        .iter()
+        .filter_map(|dc| Some((dc, view.reports.get(dc)?)));
+    let (dc, highest) = reports
+        .map(|(dc, report)| (dc, highest_epoch(&report.report)))
+        .max_by_key(|(_, epoch)| *epoch)?;
     (highest > status.epoch).then(|| {
-        let reason =
-            format!("the record is stale: {dc} has seen epoch {highest}, but it records {}", status.epoch);
+        let reason = format!(
+            "the record is stale: {dc} has seen epoch {highest}, but it records {}",
+            status.epoch
+        );
         let next = mark_stale(&view.unit.spec, status, reason.clone(), view.wall);
         let mut change = change(view, next, reason);
         if let Some(id) = status.operation.clone() {
@@ -98,36 +125,80 @@ pub(super) fn detect_stale_record(view: &View) -> Option<Decision> {
 pub(super) fn recover_epoch(view: &View) -> Decision {
     let (spec, status) = (&view.unit.spec, &view.unit.status);
     let is_reporting = |dc: &&DcId| view.fresh(dc).is_some_and(|report| !is_unreadable(report));
-    let (reporting, missing): (Vec<&DcId>, Vec<&DcId>) = spec.replicas.iter().partition(is_reporting);
+    let (reporting, missing): (Vec<&DcId>, Vec<&DcId>) =
+        spec.replicas.iter().partition(is_reporting);
     if !missing.is_empty() && status.forced.is_none() {
-        let names = missing.iter().map(|dc| dc.as_str()).collect::<Vec<_>>().join(", ");
-        return keep(format!("the record may be stale: {names} must report first"));
+        let names = missing
+            .iter()
+            .map(|dc| dc.as_str())
+            .collect::<Vec<_>>()
+            .join(", ");
+        return keep(format!(
+            "the record may be stale: {names} must report first"
+        ));
     }
-    let reports = || reporting.iter().filter_map(|dc| Some((*dc, view.fresh(dc)?)));
-    let recorded_epoch = status.claims.iter().map(|claim| claim.epoch).max().unwrap_or_default();
-    let untouched =
-        |report: &ReplicaReport| report.data == DataState::Absent && highest_epoch(report) <= Epoch(1);
-    if recorded_epoch <= Epoch(1) && missing.is_empty() && reports().all(|(_, report)| untouched(report)) {
+    let reports = || {
+        reporting
+            .iter()
+            .filter_map(|dc| Some((*dc, view.fresh(dc)?)))
+    };
+    let recorded_epoch = status
+        .claims
+        .iter()
+        .map(|claim| claim.epoch)
+        .max()
+        .unwrap_or_default();
+    let untouched = |report: &ReplicaReport| {
+        report.data == DataState::Absent && highest_epoch(report) <= Epoch(1)
+    };
+    if recorded_epoch <= Epoch(1)
+        && missing.is_empty()
+        && reports().all(|(_, report)| untouched(report))
+    {
         let reason = "no replica has data; initializing the unit".to_owned();
-        let initial = UnitStatus { placement: status.placement.clone(), ..spec.initial_status(view.wall) };
+        let initial = UnitStatus {
+            placement: status.placement.clone(),
+            ..spec.initial_status(view.wall)
+        };
         return change(view, initial, reason).decide();
     }
-    let highest =
-        reports().map(|(_, report)| highest_epoch(report)).max().unwrap_or_default().max(recorded_epoch);
+    let highest = reports()
+        .map(|(_, report)| highest_epoch(report))
+        .max()
+        .unwrap_or_default()
+        .max(recorded_epoch);
     let leader = reports()
         .filter(|(_, report)| promoted_epoch(report).is_some())
         .max_by_key(|(_, report)| promoted_epoch(report));
     let home = leader.map_or_else(|| status.home.clone(), |(dc, _)| dc.clone());
     let epoch = highest.next().next();
     let claims = vec![any_replica_claim(spec, highest, home.clone())];
-    let reason = format!("{highest} is the highest epoch any replica has seen; {home} was the last primary");
-    begin_election(view.unit, view, UnitStatus { epoch, home, claims, ..status.clone() }, reason)
+    let reason =
+        format!("{highest} is the highest epoch any replica has seen; {home} was the last primary");
+    begin_election(
+        view.unit,
+        view,
+        UnitStatus {
+            epoch,
+            home,
+            claims,
+            ..status.clone()
+        },
+        reason,
+    )
 }
 
 fn begin_election(unit: &Unit, view: &View, status: UnitStatus, reason: String) -> Decision {
     let id = OperationId::new(format!("failover-{}-{}", unit.metadata.name, status.epoch)).ok();
     let from = status.home.clone();
-    let mut change = change(view, UnitStatus { phase: Phase::Electing, ..status }, reason);
+    let mut change = change(
+        view,
+        UnitStatus {
+            phase: Phase::Electing,
+            ..status
+        },
+        reason,
+    );
     // A forced promotion continues under its own operation.
     if change.status.forced.is_some() {
         return change.update_operation(OperationState::Running).decide();

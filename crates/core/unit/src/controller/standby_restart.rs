@@ -12,19 +12,30 @@ use crate::view::{View, streaming_of};
 /// The condition to wait for.
 pub fn check_standby_restart(view: &View, dc: &DcId) -> Result<(), String> {
     let (spec, status) = (&view.unit.spec, &view.unit.status);
-    let standbys = view.home_standbys().filter(|_| status.phase == Phase::Serving && status.home != *dc);
-    let streaming = streaming_of(standbys.ok_or_else(|| format!("{} is not serving", status.home))?);
+    let standbys = view
+        .home_standbys()
+        .filter(|_| status.phase == Phase::Serving && status.home != *dc);
+    let streaming =
+        streaming_of(standbys.ok_or_else(|| format!("{} is not serving", status.home))?);
     if !streaming.contains(dc) {
         return Ok(());
     }
-    for other in spec.replicas.iter().filter(|other| *other != dc && **other != status.home) {
+    for other in spec
+        .replicas
+        .iter()
+        .filter(|other| *other != dc && **other != status.home)
+    {
         if !streaming.contains(other) {
             return Err(format!("the standby in {other} is not streaming"));
         }
-        let is_excluded =
-            status.claims.iter().any(|it| it.set.required_acks > 0 && !it.set.members.contains(other));
+        let is_excluded = status
+            .claims
+            .iter()
+            .any(|it| it.set.required_acks > 0 && !it.set.members.contains(other));
         if is_excluded && view.may_acknowledge(other) {
-            return Err(format!("the standby in {other} has not joined the sync set"));
+            return Err(format!(
+                "the standby in {other} has not joined the sync set"
+            ));
         }
     }
     Ok(())

@@ -21,29 +21,50 @@ pub fn check_suspend_sync(view: &View) -> Result<String, Rejection> {
         return rejected(Rule::OneOperation, format!("the unit is {}", status.phase));
     }
     let Some(standbys) = view.home_standbys() else {
-        return rejected(Rule::TargetReady, format!("no primary is reporting from {home}"));
+        return rejected(
+            Rule::TargetReady,
+            format!("no primary is reporting from {home}"),
+        );
     };
-    if status.desired_set().is_none_or(|set| set.required_acks == 0) {
+    if status
+        .desired_set()
+        .is_none_or(|set| set.required_acks == 0)
+    {
         return rejected(
             Rule::OneOperation,
             format!("synchronous replication is already suspended in {home}"),
         );
     }
-    if let Some(other) = streaming_of(standbys).iter().find(|dc| view.may_acknowledge(dc)) {
+    if let Some(other) = streaming_of(standbys)
+        .iter()
+        .find(|dc| view.may_acknowledge(dc))
+    {
         return rejected(
             Rule::NothingLost,
             format!("{other} streams from {home}, so commits are not blocked"),
         );
     }
-    Ok(format!("no other replica streams from {home}, so commits are blocked"))
+    Ok(format!(
+        "no other replica streams from {home}, so commits are blocked"
+    ))
 }
 
 /// The status with an added claim that requires no acknowledgements. It is stored before PostgreSQL is
 /// reconfigured.
 pub fn suspend_sync(unit: &Unit) -> UnitStatus {
     let mut status = unit.status.clone();
-    let set = SyncSet { members: [].into(), required_acks: 0 };
-    status.claims.push(Claim { epoch: status.epoch, primary: status.home.clone(), set });
-    status.reason = format!("operators suspended synchronous replication in {}", status.home);
+    let set = SyncSet {
+        members: [].into(),
+        required_acks: 0,
+    };
+    status.claims.push(Claim {
+        epoch: status.epoch,
+        primary: status.home.clone(),
+        set,
+    });
+    status.reason = format!(
+        "operators suspended synchronous replication in {}",
+        status.home
+    );
     status
 }

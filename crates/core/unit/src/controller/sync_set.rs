@@ -15,7 +15,11 @@ use crate::view::{ControllerState, View, streaming_of};
 pub(super) fn reconfigure(view: &View, memory: &ControllerState) -> Option<Decision> {
     let status = &view.unit.status;
     let standbys = view.home_standbys()?;
-    let own = status.claims.iter().filter(|c| c.epoch == status.epoch).count();
+    let own = status
+        .claims
+        .iter()
+        .filter(|c| c.epoch == status.epoch)
+        .count();
     let current = status.desired_set()?.clone();
     let streaming = streaming_of(standbys);
     let confirmable = |members: &BTreeSet<DcId>| {
@@ -37,7 +41,12 @@ pub(super) fn reconfigure(view: &View, memory: &ControllerState) -> Option<Decis
         let is_placed = view.unit.spec.replicas.contains(*dc) && status.placement.contains_key(*dc);
         is_placed && s.streaming && s.lag_bytes <= view.timing.join_lag_bytes_max
     });
-    members.extend(joining.map(|(dc, _)| dc).filter(|dc| view.may_acknowledge(dc)).cloned());
+    members.extend(
+        joining
+            .map(|(dc, _)| dc)
+            .filter(|dc| view.may_acknowledge(dc))
+            .cloned(),
+    );
     // Members leave only while enough others stream. Otherwise the record keeps naming the replicas that hold
     // the commits, and writes block.
     if own == 1 && confirmable(&members) {
@@ -51,11 +60,22 @@ pub(super) fn reconfigure(view: &View, memory: &ControllerState) -> Option<Decis
     if members == current.members {
         return None;
     }
-    let list = members.iter().map(DcId::as_str).collect::<Vec<_>>().join(", ");
+    let list = members
+        .iter()
+        .map(DcId::as_str)
+        .collect::<Vec<_>>()
+        .join(", ");
     let reason = format!("the sync set becomes {{{list}}}");
     let mut status = status.clone();
-    let set = SyncSet { members, required_acks: need };
-    status.claims.push(Claim { epoch: status.epoch, primary: status.home.clone(), set });
+    let set = SyncSet {
+        members,
+        required_acks: need,
+    };
+    status.claims.push(Claim {
+        epoch: status.epoch,
+        primary: status.home.clone(),
+        set,
+    });
     Some(change_within_phase(status, reason))
 }
 
@@ -64,14 +84,25 @@ pub(super) fn release_host(view: &View) -> Option<Decision> {
     view.home_standbys()?;
     let mut status = view.unit.status.clone();
     let is_leaving = |dc: &&DcId| view.is_evicting(dc) || !view.unit.spec.replicas.contains(*dc);
-    let dc = view.unit.status.placement.keys().filter(is_leaving).find(|dc| !status.is_claimed(dc))?;
+    let dc = view
+        .unit
+        .status
+        .placement
+        .keys()
+        .filter(is_leaving)
+        .find(|dc| !status.is_claimed(dc))?;
     let host = status.placement.remove(dc)?.host;
-    Some(change_within_phase(status, format!("the replica in {dc} has left {host}")))
+    Some(change_within_phase(
+        status,
+        format!("the replica in {dc} has left {host}"),
+    ))
 }
 
 /// True if the primary reports the set as confirmed.
 fn confirmed(view: &View, set: &SyncSet) -> bool {
-    let state = view.fresh(&view.unit.status.home).map(|report| &report.state);
+    let state = view
+        .fresh(&view.unit.status.home)
+        .map(|report| &report.state);
     matches!(state, Some(ReplicaState::Primary { confirmed: Some(confirmed), .. }) if confirmed == set)
 }
 
@@ -84,6 +115,14 @@ fn finish_reconfiguration(view: &View, own: usize, current: &SyncSet) -> Option<
     let mut status = status.clone();
     let first_own = status.claims.len() - own;
     status.claims.drain(first_own..status.claims.len() - 1);
-    let list = current.members.iter().map(DcId::as_str).collect::<Vec<_>>().join(", ");
-    Some(change_within_phase(status, format!("the sync set is {{{list}}}")))
+    let list = current
+        .members
+        .iter()
+        .map(DcId::as_str)
+        .collect::<Vec<_>>()
+        .join(", ");
+    Some(change_within_phase(
+        status,
+        format!("the sync set is {{{list}}}"),
+    ))
 }

@@ -25,9 +25,14 @@ pub(super) fn track(view: &View) -> Option<Decision> {
                 intervals.push(new.clone());
             }
         }
-        (None, ReplicaState::Primary { epoch, confirmed: Some(_), .. })
-            if *epoch == status.epoch && report.revision >= view.unit.metadata.revision =>
-        {
+        (
+            None,
+            ReplicaState::Primary {
+                epoch,
+                confirmed: Some(_),
+                ..
+            },
+        ) if *epoch == status.epoch && report.revision >= view.unit.metadata.revision => {
             intervals.retain(|interval| interval.until.is_some());
         }
         _ => {}
@@ -43,18 +48,30 @@ pub(super) fn track(view: &View) -> Option<Decision> {
 /// promotion of the same failover did not complete, in which case its epoch is still claimed.
 pub(super) fn abandoned_by(view: &View, to: &DcId) -> Option<UnverifiedInterval> {
     let status = &view.unit.status;
-    let interval = status.unverified.iter().find(|interval| match interval.until {
-        None => !holds_commits(view, to, interval),
-        Some(_) => status.claims.iter().any(|claim| claim.epoch == interval.epoch),
-    })?;
-    Some(UnverifiedInterval { until: interval.until.or(Some(view.wall)), ..interval.clone() })
+    let interval = status
+        .unverified
+        .iter()
+        .find(|interval| match interval.until {
+            None => !holds_commits(view, to, interval),
+            Some(_) => status
+                .claims
+                .iter()
+                .any(|claim| claim.epoch == interval.epoch),
+        })?;
+    Some(UnverifiedInterval {
+        until: interval.until.or(Some(view.wall)),
+        ..interval.clone()
+    })
 }
 
 /// The record's intervals after the promotion of `to`. `forced`: operators waived the proof of the claims.
 pub(super) fn after_promotion(view: &View, to: &DcId, forced: bool) -> Vec<UnverifiedInterval> {
     let status = &view.unit.status;
     let mut intervals = status.unverified.clone();
-    for open in intervals.iter_mut().filter(|open| open.until.is_none() && !holds_commits(view, to, open)) {
+    for open in intervals
+        .iter_mut()
+        .filter(|open| open.until.is_none() && !holds_commits(view, to, open))
+    {
         open.until = Some(view.wall);
     }
     if forced {
@@ -76,5 +93,8 @@ pub(super) fn after_promotion(view: &View, to: &DcId, forced: bool) -> Vec<Unver
 fn holds_commits(view: &View, to: &DcId, interval: &UnverifiedInterval) -> bool {
     view.unit.status.phase != Phase::Electing
         || (*to == interval.dc
-            && view.detached().get(to).is_some_and(|replica| replica.primary_epoch >= Some(interval.epoch)))
+            && view
+                .detached()
+                .get(to)
+                .is_some_and(|replica| replica.primary_epoch >= Some(interval.epoch)))
 }

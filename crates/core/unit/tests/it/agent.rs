@@ -6,13 +6,14 @@ use dujiang_api::health::ReplicaHealth;
 use dujiang_api::protocol::PromiseRequest;
 use dujiang_api::report::{DataState, ReplicaState};
 use dujiang_api::unit::{
-    BUFFERS_MB_DEFAULT, Claim, Durability, FailoverPolicy, FailureDomain, Phase, SyncSet, Unit, UnitSpec,
-    UnitStatus,
+    BUFFERS_MB_DEFAULT, Claim, Durability, FailoverPolicy, FailureDomain, Phase, SyncSet, Unit,
+    UnitSpec, UnitStatus,
 };
 use dujiang_api::{AppId, DcId, Epoch, Kind as _, Lsn, Position, Revision, UnitId};
 use dujiang_unit::Timing;
 use dujiang_unit::agent::{
-    Action, AgentView, Data, LocalState, PROMOTE, Process, next, renewal, report, required_promisers,
+    Action, AgentView, Data, LocalState, PROMOTE, Process, next, renewal, report,
+    required_promisers,
 };
 use dujiang_unit::lease::{HeldLease, Promises};
 use jiff::Timestamp;
@@ -24,11 +25,18 @@ fn dc(name: &str) -> DcId {
 }
 
 fn set(members: &[&str]) -> SyncSet {
-    SyncSet { members: members.iter().map(|m| dc(m)).collect(), required_acks: 1 }
+    SyncSet {
+        members: members.iter().map(|m| dc(m)).collect(),
+        required_acks: 1,
+    }
 }
 
 fn unit(epoch: u64, home: &str, phase: Phase) -> Unit {
-    let claim = Claim { epoch: Epoch(epoch), primary: dc(home), set: set(&["b", "c"]) };
+    let claim = Claim {
+        epoch: Epoch(epoch),
+        primary: dc(home),
+        set: set(&["b", "c"]),
+    };
     let spec = UnitSpec {
         application: AppId::new("app").unwrap(),
         home: dc("a"),
@@ -66,7 +74,12 @@ fn local(epoch_seen: u64, primary_epoch: Option<u64>, process: Process) -> Local
     }
 }
 
-fn primary(epoch: u64, open: bool, applied: Option<SyncSet>, confirmed: Option<SyncSet>) -> Process {
+fn primary(
+    epoch: u64,
+    open: bool,
+    applied: Option<SyncSet>,
+    confirmed: Option<SyncSet>,
+) -> Process {
     let standbys = BTreeMap::new();
     Process::Primary {
         epoch: Epoch(epoch),
@@ -84,8 +97,17 @@ fn serving_primary(epoch: u64) -> Process {
 }
 
 fn standby(upstream: Option<&str>, receiving: bool) -> Process {
-    let position = Some(Position { timeline: 2, flushed: Lsn(90) });
-    Process::Standby { upstream: upstream.map(dc), receiving, streaming: receiving, position, replayed: None }
+    let position = Some(Position {
+        timeline: 2,
+        flushed: Lsn(90),
+    });
+    Process::Standby {
+        upstream: upstream.map(dc),
+        receiving,
+        streaming: receiving,
+        position,
+        replayed: None,
+    }
 }
 
 fn stopped() -> Process {
@@ -102,12 +124,24 @@ struct Input {
 
 impl Input {
     fn new(at: &'static str, unit: Unit, local: LocalState) -> Self {
-        let lease = HeldLease { epoch: unit.status.epoch, until_ms: NOW_MS + 1_000 };
-        Self { at, unit: Some(unit), local, lease: Some(lease), promises: Promises::after_start(0) }
+        let lease = HeldLease {
+            epoch: unit.status.epoch,
+            until_ms: NOW_MS + 1_000,
+        };
+        Self {
+            at,
+            unit: Some(unit),
+            local,
+            lease: Some(lease),
+            promises: Promises::after_start(0),
+        }
     }
 
     fn lease(mut self, lease: Option<(u64, u64)>) -> Self {
-        self.lease = lease.map(|(epoch, until_ms)| HeldLease { epoch: Epoch(epoch), until_ms });
+        self.lease = lease.map(|(epoch, until_ms)| HeldLease {
+            epoch: Epoch(epoch),
+            until_ms,
+        });
         self
     }
 
@@ -136,14 +170,21 @@ impl Input {
 
 #[test]
 fn chooses_next_action() {
-    use Action::{Clone, Detach, Follow, Init, Open, Promote, Rewind, Seal, SetSync, Start, StopNow};
+    use Action::{
+        Clone, Detach, Follow, Init, Open, Promote, Rewind, Seal, SetSync, Start, StopNow,
+    };
     let serving = || unit(2, "a", Phase::Serving);
     let electing = || unit(3, "a", Phase::Electing);
     let promoting = || unit(3, "b", Phase::Promoting { from: dc("a") });
     let sealing = || unit(2, "a", Phase::Sealing { to: dc("b") });
     let forming = || unit(1, "a", Phase::Initializing);
     let full = || set(&["b", "c"]);
-    let promote = |epoch: u64| Some(Promote { epoch: Epoch(epoch), set: full() });
+    let promote = |epoch: u64| {
+        Some(Promote {
+            epoch: Epoch(epoch),
+            set: full(),
+        })
+    };
     let follow_a = || Some(Follow { from: dc("a") });
     let clone_a = || Some(Clone { from: dc("a") });
     let standby_a = || standby(Some("a"), true);
@@ -214,14 +255,23 @@ fn only_healthy_or_elected_home_renews() {
     if let Process::Primary { healthy, .. } = &mut unhealthy.local.process {
         *healthy = false;
     }
-    assert_eq!((unhealthy.with(renewal), unhealthy.with(required_promisers)), (None, None));
+    assert_eq!(
+        (unhealthy.with(renewal), unhealthy.with(required_promisers)),
+        (None, None)
+    );
     let promoting = || unit(3, "b", Phase::Promoting { from: dc("a") });
     assert_eq!(
         Input::new("b", promoting(), local(3, None, standby(None, false))).with(renewal),
         Some(Epoch(3))
     );
-    assert_eq!(Input::new("b", promoting(), local(3, Some(3), standby(None, false))).with(renewal), None);
-    assert_eq!(Input::new("c", promoting(), local(3, None, standby(None, false))).with(renewal), None);
+    assert_eq!(
+        Input::new("b", promoting(), local(3, Some(3), standby(None, false))).with(renewal),
+        None
+    );
+    assert_eq!(
+        Input::new("c", promoting(), local(3, None, standby(None, false))).with(renewal),
+        None
+    );
 }
 
 #[test]
@@ -229,7 +279,10 @@ fn reports_only_verified_state() {
     let electing = unit(3, "a", Phase::Electing);
     let lingering = Input::new("b", electing.clone(), local(3, None, standby(None, true)));
     let actual = lingering.with(|view| report(view, ""));
-    assert_eq!((actual.state, actual.position), (ReplicaState::Starting, None));
+    assert_eq!(
+        (actual.state, actual.position),
+        (ReplicaState::Starting, None)
+    );
     let detached = Input::new("b", electing.clone(), local(3, None, standby(None, false)));
     let actual = detached.with(|view| report(view, ""));
     assert_eq!(actual.state, ReplicaState::Detached { epoch: Epoch(3) });
@@ -237,12 +290,18 @@ fn reports_only_verified_state() {
     // The revision is not reported until the record's epoch is persisted.
     let not_yet = Input::new("b", electing, local(2, None, standby(None, false)));
     let actual = not_yet.with(|view| report(view, ""));
-    assert_eq!((actual.state, actual.revision), (ReplicaState::Detached { epoch: Epoch(2) }, Revision(0)));
+    assert_eq!(
+        (actual.state, actual.revision),
+        (ReplicaState::Detached { epoch: Epoch(2) }, Revision(0))
+    );
     // A promotion in progress must not look like a failed one.
     let promoting = unit(3, "b", Phase::Promoting { from: dc("a") });
-    let halfway =
-        Input::new("b", promoting, local(3, Some(3), standby(None, false))).local(|l| l.busy = Some(PROMOTE));
-    assert_eq!(halfway.with(|view| report(view, "")).state, ReplicaState::Starting);
+    let halfway = Input::new("b", promoting, local(3, Some(3), standby(None, false)))
+        .local(|l| l.busy = Some(PROMOTE));
+    assert_eq!(
+        halfway.with(|view| report(view, "")).state,
+        ReplicaState::Starting
+    );
     assert_eq!(halfway.with(renewal), Some(Epoch(3)));
     let broken = Input::new("b", unit(2, "a", Phase::Serving), local(2, None, stopped()))
         .local(|l| l.data = Data::Broken);
@@ -264,12 +323,27 @@ fn promise_includes_margin() {
         ("unknown unit", None, request(2, 100)),
         ("another epoch", Some(&record), request(1, 100)),
         ("too long", Some(&record), request(2, timing.lease_ms + 1)),
-        ("no longer at home there", Some(&unit(2, "b", Phase::Serving)), request(2, 100)),
-        ("an election", Some(&unit(2, "a", Phase::Electing)), request(2, 100)),
+        (
+            "no longer at home there",
+            Some(&unit(2, "b", Phase::Serving)),
+            request(2, 100),
+        ),
+        (
+            "an election",
+            Some(&unit(2, "a", Phase::Electing)),
+            request(2, 100),
+        ),
     ] {
         assert!(!promises.request(unit, &request, NOW_MS).granted, "{case}");
         assert_eq!(promises.remaining_ms(NOW_MS), 0, "{case}");
     }
-    assert!(promises.request(Some(&record), &request(2, timing.lease_ms), NOW_MS).granted);
-    assert_eq!(promises.remaining_ms(NOW_MS), timing.lease_ms + timing.margin_ms);
+    assert!(
+        promises
+            .request(Some(&record), &request(2, timing.lease_ms), NOW_MS)
+            .granted
+    );
+    assert_eq!(
+        promises.remaining_ms(NOW_MS),
+        timing.lease_ms + timing.margin_ms
+    );
 }

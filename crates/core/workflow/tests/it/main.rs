@@ -42,7 +42,11 @@ impl Driver for Model {
 
     async fn run(&mut self, step: &Step<u8>, _: &mut Operation) -> Result<Progress, String> {
         self.applied.insert(step.id);
-        Ok(if self.blocked == Some(step.id) { Progress::Waiting } else { Progress::Done })
+        Ok(if self.blocked == Some(step.id) {
+            Progress::Waiting
+        } else {
+            Progress::Done
+        })
     }
 
     async fn undo(&mut self, step: &Step<u8>, _: &mut Operation) -> Result<(), String> {
@@ -57,16 +61,28 @@ impl Driver for Model {
 }
 
 fn new_operation(approval_ttl: Option<Duration>) -> Operation {
-    let spec = OperationSpec::new(&Drain { dc: DcId::new("a").unwrap() }).by("li");
+    let spec = OperationSpec::new(&Drain {
+        dc: DcId::new("a").unwrap(),
+    })
+    .by("li");
     request("op-1", spec, "test", approval_ttl, START)
 }
 
 fn run(model: &mut Model, operation: &mut Operation) {
-    drive(STEPS, model, operation).now_or_never().unwrap().unwrap();
+    drive(STEPS, model, operation)
+        .now_or_never()
+        .unwrap()
+        .unwrap();
 }
 
 fn blocked_at(step: u8) -> (Model, Operation) {
-    let (mut model, mut operation) = (Model { blocked: Some(step), ..Model::default() }, new_operation(None));
+    let (mut model, mut operation) = (
+        Model {
+            blocked: Some(step),
+            ..Model::default()
+        },
+        new_operation(None),
+    );
     run(&mut model, &mut operation);
     (model, operation)
 }
@@ -75,9 +91,18 @@ fn blocked_at(step: u8) -> (Model, Operation) {
 fn survives_fault_at_every_step() {
     let setup = async || (Model::default(), new_operation(None));
     let verify = async |model: Model, operation: Operation| {
-        assert_eq!(model.applied.len(), if operation.status.state == Succeeded { 4 } else { 0 });
+        assert_eq!(
+            model.applied.len(),
+            if operation.status.state == Succeeded {
+                4
+            } else {
+                0
+            }
+        );
     };
-    check_every_step(STEPS, setup, verify).now_or_never().unwrap();
+    check_every_step(STEPS, setup, verify)
+        .now_or_never()
+        .unwrap();
 }
 
 #[test]
@@ -93,7 +118,10 @@ fn cancellation_undoes_in_reverse() {
 fn point_of_no_return_rejects_interruptions() {
     for step in [2, 3] {
         let (_, mut operation) = blocked_at(step);
-        assert!(cancel(&mut operation, "li", START).is_err() && pause(&mut operation, "li", START).is_err());
+        assert!(
+            cancel(&mut operation, "li", START).is_err()
+                && pause(&mut operation, "li", START).is_err()
+        );
     }
 }
 
@@ -104,7 +132,15 @@ fn timeout_undoes_only_reversible_steps() {
         model.elapsed = MINUTE;
         run(&mut model, &mut operation);
         assert_eq!((operation.status.state, model.undone), (Failed, undone));
-        assert!(operation.status.events.last().unwrap().reason.contains("timed out"));
+        assert!(
+            operation
+                .status
+                .events
+                .last()
+                .unwrap()
+                .reason
+                .contains("timed out")
+        );
     }
 }
 
@@ -154,6 +190,9 @@ fn remote_driver_cannot_override_cancellation() {
 #[test]
 fn unknown_step_fails_operation() {
     let (mut model, mut operation) = blocked_at(1);
-    drive(&STEPS[2..], &mut model, &mut operation).now_or_never().unwrap().unwrap();
+    drive(&STEPS[2..], &mut model, &mut operation)
+        .now_or_never()
+        .unwrap()
+        .unwrap();
     assert_eq!((operation.status.state, model.applied.len()), (Failed, 2));
 }

@@ -26,16 +26,32 @@ impl Maintenance {
         Ok(match command {
             Command::Archive => {
                 let archiver = self.archiver().await?;
-                let error = archiver.archive(true).await.err().map(|error| error.chain());
+                let error = archiver
+                    .archive(true)
+                    .await
+                    .err()
+                    .map(|error| error.chain());
                 json!((archiver.status(), error))
             }
             Command::Backup { full } => {
-                let kind = if full { BackupType::Full } else { BackupType::Differential };
+                let kind = if full {
+                    BackupType::Full
+                } else {
+                    BackupType::Differential
+                };
                 json!(self.archiver().await?.back_up(kind).await?)
             }
             Command::ListSeries => json!(self.repository()?.list_series().await?),
-            Command::Restore { copy, series, target, operation } => {
-                let restored = self.repository()?.restore(&copy, &operation, &series, &target).await?;
+            Command::Restore {
+                copy,
+                series,
+                target,
+                operation,
+            } => {
+                let restored = self
+                    .repository()?
+                    .restore(&copy, &operation, &series, &target)
+                    .await?;
                 self.refresh_copies().await;
                 json!(restored)
             }
@@ -45,13 +61,14 @@ impl Maintenance {
                 self.delete(VERIFICATION_COPY).await?;
                 json!(result?)
             }
-            Command::MarkVerified { backup } => json!(self.archiver().await?.mark_verified(&backup).await?),
-            Command::OpenCopy { copy } => json!(self.open(&copy).await?.endpoint()),
-            Command::DeleteCopy { copy, only_incomplete: true }
-                if lock(&self.copies).iter().any(|it| it.name == copy) =>
-            {
-                Value::Null
+            Command::MarkVerified { backup } => {
+                json!(self.archiver().await?.mark_verified(&backup).await?)
             }
+            Command::OpenCopy { copy } => json!(self.open(&copy).await?.endpoint()),
+            Command::DeleteCopy {
+                copy,
+                only_incomplete: true,
+            } if lock(&self.copies).iter().any(|it| it.name == copy) => Value::Null,
             Command::DeleteCopy { copy: name, .. } => {
                 self.cancel_jobs(|command| match command {
                     Command::Restore { copy, .. } | Command::OpenCopy { copy } => *copy == name,
@@ -61,8 +78,13 @@ impl Maintenance {
                 .await;
                 json!(self.delete(&name).await?)
             }
-            Command::ListActivity { copy: None, since } => json!(self.replica.activity(since).await?),
-            Command::ListActivity { copy: Some(copy), since } => {
+            Command::ListActivity { copy: None, since } => {
+                json!(self.replica.activity(since).await?)
+            }
+            Command::ListActivity {
+                copy: Some(copy),
+                since,
+            } => {
                 json!(self.open(&copy).await?.replica().activity(since).await?)
             }
             Command::ListSessions => json!(self.replica.client_sessions().await?),
@@ -72,69 +94,116 @@ impl Maintenance {
             Command::ListVersions => json!(self.versions().await),
             Command::Restart => {
                 if let Some(version) = self.current_unit()?.version()
-                    && !self.versions().await.iter().any(|installed| installed == version)
+                    && !self
+                        .versions()
+                        .await
+                        .iter()
+                        .any(|installed| installed == version)
                 {
-                    return Err(PostgresError::Missing(format!("PostgreSQL {version} is not installed")));
+                    return Err(PostgresError::Missing(format!(
+                        "PostgreSQL {version} is not installed"
+                    )));
                 }
                 json!(self.restart.store(true, Ordering::Relaxed))
             }
             Command::InspectSchema => json!(self.replica.schema_state().await?),
-            Command::Migrate { migration, lock_timeout_ms } => {
+            Command::Migrate {
+                migration,
+                lock_timeout_ms,
+            } => {
                 json!(self.replica.migrate(&migration, lock_timeout_ms).await?)
             }
             Command::CheckReplicable => json!(self.replica.check_replicable().await?),
-            Command::Transfer { revision, epoch, step } => {
-                Box::pin(self.transfer(revision, epoch, step)).await?
-            }
+            Command::Transfer {
+                revision,
+                epoch,
+                step,
+            } => Box::pin(self.transfer(revision, epoch, step)).await?,
         })
     }
 
     fn current_unit(&self) -> Result<Arc<Unit>, PostgresError> {
         let unit = self.unit(&self.resources.borrow());
-        unit.ok_or_else(|| PostgresError::State("the agent has no current record of the unit".to_owned()))
+        unit.ok_or_else(|| {
+            PostgresError::State("the agent has no current record of the unit".to_owned())
+        })
     }
 
     async fn versions(&self) -> Vec<String> {
-        self.replica.settings().installation.alternatives().await.into_keys().collect()
+        self.replica
+            .settings()
+            .installation
+            .alternatives()
+            .await
+            .into_keys()
+            .collect()
     }
 
     fn repository(&self) -> Result<Repository, PostgresError> {
         let unit = self.current_unit()?;
         let name = unit.spec.repository();
-        let spec = self.resources.borrow().repositories.get(name).map(|repository| repository.spec.clone());
-        let spec =
-            spec.ok_or_else(|| PostgresError::Missing(format!("BackupRepository {name} does not exist")))?;
+        let spec = self
+            .resources
+            .borrow()
+            .repositories
+            .get(name)
+            .map(|repository| repository.spec.clone());
+        let spec = spec.ok_or_else(|| {
+            PostgresError::Missing(format!("BackupRepository {name} does not exist"))
+        })?;
         Ok(Repository::new(self.replica.clone(), spec))
     }
 
     async fn archiver(&self) -> Result<Arc<Archiver>, PostgresError> {
         let mut archiver = self.archiver.subscribe();
         let found = timeout(ARCHIVER_TIMEOUT, archiver.wait_for(Option::is_some)).await;
-        found.ok().and_then(|found| found.ok()?.clone()).ok_or_else(|| {
-            PostgresError::State("the replica is not a serving primary with a backup repository".to_owned())
-        })
+        found
+            .ok()
+            .and_then(|found| found.ok()?.clone())
+            .ok_or_else(|| {
+                PostgresError::State(
+                    "the replica is not a serving primary with a backup repository".to_owned(),
+                )
+            })
     }
 
     async fn verify(&self, series: &str) -> Result<DatabaseCopy, PostgresError> {
-        let copy = self.repository()?.restore(VERIFICATION_COPY, "", series, &RecoveryTarget::Latest).await?;
-        let application =
-            self.resources.borrow().applications.get(&self.replica.settings().application).cloned();
-        if let Some(query) =
-            application.as_ref().and_then(|it| it.spec.hooks.as_ref()?.restore_check.as_ref())
+        let copy = self
+            .repository()?
+            .restore(VERIFICATION_COPY, "", series, &RecoveryTarget::Latest)
+            .await?;
+        let application = self
+            .resources
+            .borrow()
+            .applications
+            .get(&self.replica.settings().application)
+            .cloned();
+        if let Some(query) = application
+            .as_ref()
+            .and_then(|it| it.spec.hooks.as_ref()?.restore_check.as_ref())
         {
-            self.open(VERIFICATION_COPY).await?.replica().run_check(query).await?;
+            self.open(VERIFICATION_COPY)
+                .await?
+                .replica()
+                .run_check(query)
+                .await?;
         }
         Ok(copy)
     }
 
     async fn open(&self, name: &str) -> Result<Arc<CopyServer>, PostgresError> {
         let _lock = self.copy_lock.lock().await;
-        let running = lock(&self.servers).get(name).map(|(server, _)| server.clone());
+        let running = lock(&self.servers)
+            .get(name)
+            .map(|(server, _)| server.clone());
         let server = match running {
             Some(server) if server.renew().await.is_ok() => server,
             _ => Arc::new(CopyServer::start(self.replica.settings(), name).await?),
         };
-        lock(&self.servers).insert(name.to_owned(), (server.clone(), Instant::now() + COPY_UPTIME));
+        lock(&self.servers).insert(
+            name.to_owned(),
+            (server.clone(), Instant::now() + COPY_UPTIME),
+        );
         self.refresh_copies().await;
         Ok(server)
     }
@@ -142,7 +211,8 @@ impl Maintenance {
     async fn delete(&self, name: &str) -> Result<(), PostgresError> {
         let _lock = self.copy_lock.lock().await;
         let status = &self.current_unit()?.status;
-        if status.phase == Phase::Initializing && status.activation.as_ref().is_some_and(|it| it.copy == name)
+        if status.phase == Phase::Initializing
+            && status.activation.as_ref().is_some_and(|it| it.copy == name)
         {
             return Err(PostgresError::State(format!("{name} is being activated")));
         }

@@ -20,11 +20,18 @@ impl Maintenance {
     pub(crate) async fn poll(self: &Arc<Self>, JobRequest { id, command }: JobRequest) -> JobState {
         let mut state = {
             let mut jobs = lock(&self.jobs);
-            let job = jobs.entry(id.clone()).or_insert_with(|| self.spawn(command));
+            let job = jobs
+                .entry(id.clone())
+                .or_insert_with(|| self.spawn(command));
             job.polled_at = Instant::now();
             job.state.clone()
         };
-        let state = match timeout(POLL_TIMEOUT, state.wait_for(|state| *state != JobState::Running)).await {
+        let state = match timeout(
+            POLL_TIMEOUT,
+            state.wait_for(|state| *state != JobState::Running),
+        )
+        .await
+        {
             Ok(Ok(state)) => state.clone(),
             // The next poll, if there is one, starts a cancelled job again.
             Ok(Err(_)) => JobState::Running,
@@ -35,23 +42,34 @@ impl Maintenance {
     }
 
     fn spawn(self: &Arc<Self>, command: Command) -> Job {
-        let ((outcome, state), this, copy) =
-            (watch::channel(JobState::Running), self.clone(), command.clone());
+        let ((outcome, state), this, copy) = (
+            watch::channel(JobState::Running),
+            self.clone(),
+            command.clone(),
+        );
         let task = tokio::spawn(async move {
             let result = this.execute(copy).await;
             outcome.send_replace(
                 result.map_or_else(|error| JobState::Failed(error.chain()), JobState::Succeeded),
             );
         });
-        Job { command, task, state, polled_at: Instant::now() }
+        Job {
+            command,
+            task,
+            state,
+            polled_at: Instant::now(),
+        }
     }
 
     /// Aborts the selected jobs, which kills their programs, and waits until they have ended.
     pub(super) async fn cancel_jobs(&self, select: impl Fn(&Command) -> bool) {
         let selected: Vec<Job> = {
             let mut jobs = lock(&self.jobs);
-            let ids: Vec<_> =
-                jobs.iter().filter(|(_, job)| select(&job.command)).map(|(id, _)| id.clone()).collect();
+            let ids: Vec<_> = jobs
+                .iter()
+                .filter(|(_, job)| select(&job.command))
+                .map(|(id, _)| id.clone())
+                .collect();
             ids.iter().filter_map(|id| jobs.remove(id)).collect()
         };
         for job in selected {
@@ -61,7 +79,8 @@ impl Maintenance {
     }
 
     pub(super) fn expire_jobs(&self) {
-        lock(&self.jobs)
-            .retain(|_, job| !job.task.is_finished() || job.polled_at.elapsed() < OUTCOME_RETENTION);
+        lock(&self.jobs).retain(|_, job| {
+            !job.task.is_finished() || job.polled_at.elapsed() < OUTCOME_RETENTION
+        });
     }
 }

@@ -69,16 +69,28 @@ impl Maintenance {
     /// The unit, once the cache is synced and while the replica belongs to it.
     pub(super) fn unit(&self, resources: &ResourceCache) -> Option<Arc<Unit>> {
         let host = HostId::from(&self.replica.settings().member);
-        let is_current =
-            |unit: &&Arc<Unit>| resources.synced && !unit.status.supersedes(self.replica.state().epoch_seen);
-        resources.unit_on(self.name(), &host).filter(is_current).cloned()
+        let is_current = |unit: &&Arc<Unit>| {
+            resources.synced && !unit.status.supersedes(self.replica.state().epoch_seen)
+        };
+        resources
+            .unit_on(self.name(), &host)
+            .filter(is_current)
+            .cloned()
     }
 
     /// The latest report, without any I/O. `None` before the first inspection.
     pub(crate) fn report(&self) -> Option<DatabaseReport> {
         let inspection = lock(&self.inspection).clone()?;
-        let backups = self.archiver.borrow().as_ref().map(|archiver| archiver.status());
-        Some(DatabaseReport { backups, copies: lock(&self.copies).clone(), ..inspection })
+        let backups = self
+            .archiver
+            .borrow()
+            .as_ref()
+            .map(|archiver| archiver.status());
+        Some(DatabaseReport {
+            backups,
+            copies: lock(&self.copies).clone(),
+            ..inspection
+        })
     }
 
     /// Whether a restart was requested. The request is dropped unless the replica `may_restart` now.

@@ -53,7 +53,12 @@ impl Maintenance {
         self.cancel_jobs(|_| true).await;
         let servers = std::mem::take(&mut *lock(&self.servers));
         // A copy that fails to stop is stopped by its guard.
-        join_all(servers.values().map(|(server, _)| server.replica().stop_now())).await;
+        join_all(
+            servers
+                .values()
+                .map(|(server, _)| server.replica().stop_now()),
+        )
+        .await;
     }
 
     async fn inspect_periodically(&self) {
@@ -65,7 +70,11 @@ impl Maintenance {
             if let Some(unit) = &unit {
                 match self.replica.apply_parameters(unit).await {
                     Ok(report) => {
-                        pause = if report.version.is_some() { INSPECTION_INTERVAL } else { pause };
+                        pause = if report.version.is_some() {
+                            INSPECTION_INTERVAL
+                        } else {
+                            pause
+                        };
                         *lock(&self.inspection) = Some(report);
                     }
                     Err(error) => {
@@ -80,7 +89,10 @@ impl Maintenance {
                     Some(it.metadata.revision) != revision && it.status.phase == Phase::Serving
                 })
             };
-            if matches!(timeout(pause, resources.wait_for(is_changed)).await, Ok(Err(_))) {
+            if matches!(
+                timeout(pause, resources.wait_for(is_changed)).await,
+                Ok(Err(_))
+            ) {
                 return;
             }
         }
@@ -100,9 +112,14 @@ impl Maintenance {
     fn assignment(&self, resources: &ResourceCache) -> Option<Assignment> {
         let unit = self.unit(resources)?;
         let status = &unit.status;
-        (status.phase == Phase::Serving && status.home == self.replica.settings().dc).then(|| Assignment {
-            epoch: status.epoch,
-            repository: resources.repositories.get(unit.spec.repository()).map(|it| it.spec.clone()),
+        (status.phase == Phase::Serving && status.home == self.replica.settings().dc).then(|| {
+            Assignment {
+                epoch: status.epoch,
+                repository: resources
+                    .repositories
+                    .get(unit.spec.repository())
+                    .map(|it| it.spec.clone()),
+            }
         })
     }
 
@@ -110,7 +127,12 @@ impl Maintenance {
         let mut resources = self.resources.clone();
         loop {
             let assignment = self.assignment(&resources.borrow_and_update());
-            let changed = async { resources.wait_for(|it| self.assignment(it) != assignment).await.is_ok() };
+            let changed = async {
+                resources
+                    .wait_for(|it| self.assignment(it) != assignment)
+                    .await
+                    .is_ok()
+            };
             let is_open = tokio::select! {
                 is_open = changed => is_open,
                 never = self.archive(assignment.clone()) => match never {},
@@ -123,7 +145,9 @@ impl Maintenance {
     }
 
     async fn archive(&self, assignment: Option<Assignment>) -> Infallible {
-        let Some(Assignment { repository, .. }) = assignment else { return pending().await };
+        let Some(Assignment { repository, .. }) = assignment else {
+            return pending().await;
+        };
         let Some(spec) = repository else {
             sleep(ARCHIVE_INTERVAL).await;
             while drop_archive_slot(&self.replica).await.is_err() {

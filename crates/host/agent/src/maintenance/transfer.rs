@@ -34,13 +34,21 @@ impl Maintenance {
 
     fn split_hooks(&self) -> Option<SplitHooks> {
         let resources = self.resources.borrow();
-        resources.applications.get(&self.replica.settings().application)?.spec.hooks.as_ref()?.split.clone()
+        resources
+            .applications
+            .get(&self.replica.settings().application)?
+            .spec
+            .hooks
+            .as_ref()?
+            .split
+            .clone()
     }
 
     /// Runs until the agent's cache closes.
     pub(super) async fn enforce_while_primary(&self) {
         let (mut resources, mut last_error) = (self.resources.clone(), None);
-        let revision = |resources: &ResourceCache| Some(self.serving_unit(resources)?.metadata.revision);
+        let revision =
+            |resources: &ResourceCache| Some(self.serving_unit(resources)?.metadata.revision);
         loop {
             let before = revision(&resources.borrow_and_update());
             let error = self.enforce_record().await.err().map(|error| error.chain());
@@ -48,8 +56,15 @@ impl Maintenance {
                 tracing::warn!(unit = %self.name(), error, "cannot apply the unit's slots or passwords");
             }
             last_error = error;
-            let pause = if last_error.is_some() { ENFORCE_RETRY } else { ENFORCE_INTERVAL };
-            if matches!(timeout(pause, resources.wait_for(|it| revision(it) != before)).await, Ok(Err(_))) {
+            let pause = if last_error.is_some() {
+                ENFORCE_RETRY
+            } else {
+                ENFORCE_INTERVAL
+            };
+            if matches!(
+                timeout(pause, resources.wait_for(|it| revision(it) != before)).await,
+                Ok(Err(_))
+            ) {
                 return;
             }
         }
@@ -58,12 +73,18 @@ impl Maintenance {
     /// Applies the latest record, and returns it. `None` means that the replica is not the serving primary.
     async fn enforce_record(&self) -> Result<Option<Arc<Unit>>, PostgresError> {
         let mut enforced = self.enforced.lock().await;
-        let Some(unit) = self.serving_unit(&self.resources.borrow()) else { return Ok(None) };
+        let Some(unit) = self.serving_unit(&self.resources.borrow()) else {
+            return Ok(None);
+        };
         let (status, before) = (&unit.status, enforced.as_ref().map(|unit| &unit.status));
         let before = before.filter(|before| before.epoch == status.epoch);
-        self.replica.apply_slots(&unit, self.split_hooks().as_ref()).await?;
+        self.replica
+            .apply_slots(&unit, self.split_hooks().as_ref())
+            .await?;
         if status.password_generation != before.map_or(0, |before| before.password_generation) {
-            self.replica.set_passwords(status.password_generation).await?;
+            self.replica
+                .set_passwords(status.password_generation)
+                .await?;
         }
         if status.ownership.is_some()
             && status.link().is_none()
@@ -82,11 +103,17 @@ impl Maintenance {
         epoch: Epoch,
         step: TransferCommand,
     ) -> Result<Value, PostgresError> {
-        let (mut resources, failed) =
-            (self.resources.clone(), |reason: &str| PostgresError::State(reason.to_owned()));
-        let is_known =
-            |it: &ResourceCache| self.unit(it).is_some_and(|unit| unit.metadata.revision >= revision);
-        if !matches!(timeout(RECORD_TIMEOUT, resources.wait_for(is_known)).await, Ok(Ok(_))) {
+        let (mut resources, failed) = (self.resources.clone(), |reason: &str| {
+            PostgresError::State(reason.to_owned())
+        });
+        let is_known = |it: &ResourceCache| {
+            self.unit(it)
+                .is_some_and(|unit| unit.metadata.revision >= revision)
+        };
+        if !matches!(
+            timeout(RECORD_TIMEOUT, resources.wait_for(is_known)).await,
+            Ok(Ok(_))
+        ) {
             return Err(failed("the agent has not received the unit's record"));
         }
         self.enforce_record().await?;
@@ -112,14 +139,26 @@ impl Maintenance {
             TransferCommand::Publish => json!(replica.publish().await?),
             TransferCommand::Copy(source) => json!(replica.copy_from_publisher(&source).await?),
             TransferCommand::Progress => json!(replica.copy_progress().await?),
-            TransferCommand::Compare(source) => json!(Box::pin(replica.compare_with(&source)).await?),
-            TransferCommand::PrepareReverse(target) => json!(replica.prepare_reverse(&target).await?),
+            TransferCommand::Compare(source) => {
+                json!(Box::pin(replica.compare_with(&source)).await?)
+            }
+            TransferCommand::PrepareReverse(target) => {
+                json!(replica.prepare_reverse(&target).await?)
+            }
             TransferCommand::CatchUp(source) => json!(replica.catch_up_with(&source).await?),
             TransferCommand::Seal => json!(replica.seal().await?),
-            TransferCommand::TakeOver { source, token, split } => {
+            TransferCommand::TakeOver {
+                source,
+                token,
+                split,
+            } => {
                 json!(
                     replica
-                        .take_over(&source, &token, split.as_ref().map(|slots| (slots, hooks.as_ref())))
+                        .take_over(
+                            &source,
+                            &token,
+                            split.as_ref().map(|slots| (slots, hooks.as_ref()))
+                        )
                         .await?
                 )
             }

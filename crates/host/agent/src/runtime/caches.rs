@@ -33,11 +33,16 @@ impl Caches {
 
     pub(crate) async fn apply(&mut self, view: &HostView<'_>) {
         let (root, mut desired) = (view.options.dir().join("caches"), Vec::new());
-        let caches = || view.applications().filter_map(|(name, it)| Some((name, &it.spec, it.spec.cache?)));
+        let caches = || {
+            view.applications()
+                .filter_map(|(name, it)| Some((name, &it.spec, it.spec.cache?)))
+        };
         for (name, spec, cache) in caches() {
             match prepare(view, &root.join(name.as_str()), name, spec, cache) {
                 Ok(process) => desired.extend(process),
-                Err(error) => tracing::error!(application = %name, %error, "cannot write the cache's files"),
+                Err(error) => {
+                    tracing::error!(application = %name, %error, "cannot write the cache's files")
+                }
             }
         }
         self.0.apply(desired).await;
@@ -61,12 +66,13 @@ fn prepare(
     spec: &ApplicationSpec,
     cache: CacheSpec,
 ) -> io::Result<Option<DesiredProcess>> {
-    let Some((key, identity)) = view.keys(name) else { return Ok(None) };
+    let Some((key, identity)) = view.keys(name) else {
+        return Ok(None);
+    };
     let (host, address) = (&view.options.host, view.host.socket(spec.cache_port()));
-    let units =
-        view.resources.units.iter().filter(|(_, it)| {
-            it.spec.application == *name && it.status.host_in(&it.status.home) == Some(host)
-        });
+    let units = view.resources.units.iter().filter(|(_, it)| {
+        it.spec.application == *name && it.status.host_in(&it.status.home) == Some(host)
+    });
     let generation = cache_generation(host, units.map(|(unit, it)| (unit, it.status.epoch)));
     let config = format!(
         "bind {}\nport 0\ntls-port {}\ntls-protocols TLSv1.3\n\
@@ -86,9 +92,16 @@ fn prepare(
     update_file(&dir.join("server.conf"), &config, MODE_PUBLIC)?;
     let mut args = vec!["--no-new-privs".to_owned()];
     if geteuid().is_root() {
-        args.extend([format!("--reuid={uid}"), format!("--regid={uid}"), "--clear-groups".to_owned()]);
+        args.extend([
+            format!("--reuid={uid}"),
+            format!("--regid={uid}"),
+            "--clear-groups".to_owned(),
+        ]);
     }
-    let server = SERVERS.into_iter().find(|path| Path::new(path).exists()).unwrap_or(SERVERS[1]);
+    let server = SERVERS
+        .into_iter()
+        .find(|path| Path::new(path).exists())
+        .unwrap_or(SERVERS[1]);
     args.extend(["--", server, "server.conf"].map(str::to_owned));
     let mut process = view.options.process(
         &cache_process(name),
@@ -99,9 +112,16 @@ fn prepare(
     );
     let mut version = DefaultHasher::new();
     (config, identity.0).hash(&mut version);
-    process.env.insert("DUJIANG_CACHE_VERSION".to_owned(), version.finish().to_string());
+    process.env.insert(
+        "DUJIANG_CACHE_VERSION".to_owned(),
+        version.finish().to_string(),
+    );
     Ok(Some(DesiredProcess {
-        spec: Spec { dir: dir.to_owned(), ready: None, ..process },
+        spec: Spec {
+            dir: dir.to_owned(),
+            ready: None,
+            ..process
+        },
         address,
         can_start: true,
         revision: 0,

@@ -39,9 +39,14 @@ pub(super) fn pending_binding(
 
     // One unit suffices, so that a new or restored one does not keep the others from being served. A move or a failover
     // is no reason to wait either, because the sidecar holds connections meanwhile.
-    let mut units = resources.units.iter().filter(|(_, unit)| unit.spec.application == *name).peekable();
+    let mut units = resources
+        .units
+        .iter()
+        .filter(|(_, unit)| unit.spec.application == *name)
+        .peekable();
     let needs_database = spec.database || units.peek().is_some();
-    if needs_database && !units.any(|(id, unit)| unit.status.phase != Phase::Initializing && has_password(id))
+    if needs_database
+        && !units.any(|(id, unit)| unit.status.phase != Phase::Initializing && has_password(id))
     {
         return Some(Dependency::Database);
     }
@@ -85,9 +90,13 @@ mod tests {
             });
             let resources =
                 ResourceCache::from_resources(Vec::new(), Vec::new(), Vec::new(), units.collect());
-            let cache = json!({"address": "127.0.0.1:1", "ready": is_cache_ready, "starts": 1, "note": ""});
+            let cache =
+                json!({"address": "127.0.0.1:1", "ready": is_cache_ready, "starts": 1, "note": ""});
             let caches = [(cache_process(&name), serde_json::from_value(cache).unwrap())].into();
-            let services = LocalServices { is_gateway_ready, caches };
+            let services = LocalServices {
+                is_gateway_ready,
+                caches,
+            };
 
             assert_eq!(
                 pending_binding(&name, &spec, &resources, &services, |_| has_password),

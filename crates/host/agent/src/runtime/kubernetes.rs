@@ -16,42 +16,63 @@ pub(crate) struct Pods {
 
 impl Pods {
     pub(crate) fn new(client: reqwest::Client) -> Self {
-        Self { client, runtime: None }
+        Self {
+            client,
+            runtime: None,
+        }
     }
 }
 
 impl Runtime for Pods {
     async fn apply(&mut self, view: &HostView<'_>, workloads: Vec<Workload>) {
-        let HostView { options, resources, .. } = view;
-        let Some(cluster) = view.dc.kubernetes.clone() else { return self.stop().await };
-        let applications = resources
-            .applications
-            .values()
-            .filter(|it| it.status.revisions.iter().any(|it| it.template.image.is_some()));
+        let HostView {
+            options, resources, ..
+        } = view;
+        let Some(cluster) = view.dc.kubernetes.clone() else {
+            return self.stop().await;
+        };
+        let applications = resources.applications.values().filter(|it| {
+            it.status
+                .revisions
+                .iter()
+                .any(|it| it.template.image.is_some())
+        });
         let entitlements = applications.map(|application| {
-            let hosts =
-                resources.hosts.values().filter(|host| application.spec.data_centers.contains(&host.spec.dc));
+            let hosts = resources
+                .hosts
+                .values()
+                .filter(|host| application.spec.data_centers.contains(&host.spec.dc));
             (application.clone(), hosts.count() as u64)
         });
         let state = DesiredState {
             cluster,
             platform: options.identity.name().platform().clone(),
             host: options.host.clone(),
-            networks: resources.data_centers.values().map(|dc| dc.spec.network).collect(),
+            networks: resources
+                .data_centers
+                .values()
+                .map(|dc| dc.spec.network)
+                .collect(),
             entitlements: entitlements.collect(),
             workloads,
         };
         match &self.runtime {
             Some(runtime) => runtime.update(&state),
             None => {
-                self.runtime =
-                    Some(KubernetesRuntime::start(state, self.client.clone(), options.dir().join("log")));
+                self.runtime = Some(KubernetesRuntime::start(
+                    state,
+                    self.client.clone(),
+                    options.dir().join("log"),
+                ));
             }
         }
     }
 
     fn report(&self) -> BTreeMap<String, InstanceReport> {
-        self.runtime.as_ref().map(KubernetesRuntime::report).unwrap_or_default()
+        self.runtime
+            .as_ref()
+            .map(KubernetesRuntime::report)
+            .unwrap_or_default()
     }
 
     async fn stop(&mut self) {

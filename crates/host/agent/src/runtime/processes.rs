@@ -34,7 +34,11 @@ pub(crate) struct Processes {
 
 impl Processes {
     pub(crate) fn new(client: reqwest::Client, releases: Releases) -> Self {
-        Self { instances: ProcessSet::new(client), releases, waiting: BTreeMap::new() }
+        Self {
+            instances: ProcessSet::new(client),
+            releases,
+            waiting: BTreeMap::new(),
+        }
     }
 }
 
@@ -50,13 +54,24 @@ impl Runtime for Processes {
                     .inspect_err(|error| tracing::error!(path = %dir.display(), %error, "cannot write an application's files"))
                     .is_ok();
             let can_start = has_files && workload.waits_for.is_none();
-            let release = workload.template.release.as_ref().map(|release| (release, release.dir(&dir)));
-            let pending =
-                release.as_ref().and_then(|(release, dir)| self.releases.ensure(release, dir).err());
+            let release = workload
+                .template
+                .release
+                .as_ref()
+                .map(|release| (release, release.dir(&dir)));
+            let pending = release
+                .as_ref()
+                .and_then(|(release, dir)| self.releases.ensure(release, dir).err());
             releases.extend(release.map(|(_, dir)| dir));
             for number in workload.set.numbers(workload.application.spec.instances) {
-                let process = DesiredProcess { can_start, ..instance(view, workload, &dir, number) };
-                if let Some(dependency) = pending.as_ref().map(|_| Dependency::Release).or(workload.waits_for)
+                let process = DesiredProcess {
+                    can_start,
+                    ..instance(view, workload, &dir, number)
+                };
+                if let Some(dependency) = pending
+                    .as_ref()
+                    .map(|_| Dependency::Release)
+                    .or(workload.waits_for)
                 {
                     let mut report =
                         InstanceReport::waiting_for(dependency, process.address, process.revision);
@@ -70,14 +85,27 @@ impl Runtime for Processes {
         }
         self.instances.apply(desired).await;
         self.releases.retain(&releases);
-        remove_others(&root, |name| workloads.iter().any(|workload| workload.name.as_str() == name));
-        for dir in workloads.iter().map(|workload| root.join(workload.name.as_str()).join("releases")) {
-            remove_others(&dir, |name| releases.contains(&dir.join(name).with_extension("")));
+        remove_others(&root, |name| {
+            workloads
+                .iter()
+                .any(|workload| workload.name.as_str() == name)
+        });
+        for dir in workloads
+            .iter()
+            .map(|workload| root.join(workload.name.as_str()).join("releases"))
+        {
+            remove_others(&dir, |name| {
+                releases.contains(&dir.join(name).with_extension(""))
+            });
         }
     }
 
     fn report(&self) -> BTreeMap<String, InstanceReport> {
-        self.waiting.clone().into_iter().chain(self.instances.report()).collect()
+        self.waiting
+            .clone()
+            .into_iter()
+            .chain(self.instances.report())
+            .collect()
     }
 
     async fn stop(&mut self) {
@@ -117,24 +145,30 @@ fn uid(workload: &Workload) -> u32 {
 
 fn write_files(dir: &Path, workload: &Workload) -> io::Result<()> {
     create_group_dir(dir, uid(workload))?;
-    for (name, content) in
-        workload.credentials.iter().filter(|(name, _)| [BINDINGS_FILE, KEYRING_FILE].contains(name))
+    for (name, content) in workload
+        .credentials
+        .iter()
+        .filter(|(name, _)| [BINDINGS_FILE, KEYRING_FILE].contains(name))
     {
         update_file(&dir.join(name), &content.0, files::MODE_SECRET)?;
     }
-    workload
-        .settings
-        .iter()
-        .try_for_each(|(name, content)| update_file(&dir.join(name), &content.0, files::MODE_PUBLIC))
+    workload.settings.iter().try_for_each(|(name, content)| {
+        update_file(&dir.join(name), &content.0, files::MODE_PUBLIC)
+    })
 }
 
 fn instance(view: &HostView<'_>, workload: &Workload, dir: &Path, number: u16) -> DesiredProcess {
     let (options, template) = (view.options, &workload.template);
-    let address = view.host.instance_address(&workload.application.spec, number);
+    let address = view
+        .host
+        .instance_address(&workload.application.spec, number);
     let flag = |name: &str, path: PathBuf| format!("--{name}={}", path.display());
     let mut args = vec![
         format!("--listen={address}"),
-        flag("identity", options.application_identity_file(&workload.name)),
+        flag(
+            "identity",
+            options.application_identity_file(&workload.name),
+        ),
     ];
     let packaged = template
         .release
@@ -164,18 +198,38 @@ fn instance(view: &HostView<'_>, workload: &Workload, dir: &Path, number: u16) -
             flag("workdir", dir.join(number.to_string())),
         ]);
         args.push(format!("--uid={}", uid(workload)));
-        let template = InstanceTemplate { command: command.display().to_string(), ..template.clone() };
-        (options.program.clone(), [(ENV_TEMPLATE.to_owned(), json!(template).to_string())].into())
+        let template = InstanceTemplate {
+            command: command.display().to_string(),
+            ..template.clone()
+        };
+        (
+            options.program.clone(),
+            [(ENV_TEMPLATE.to_owned(), json!(template).to_string())].into(),
+        )
     };
     let name = format!("{}-{number}", workload.name);
-    let mut spec =
-        options.process(&name, program, args, format!("https://{address}/readyz"), Priority::Serving);
+    let mut spec = options.process(
+        &name,
+        program,
+        args,
+        format!("https://{address}/readyz"),
+        Priority::Serving,
+    );
     spec.env.extend(env);
-    DesiredProcess { spec, address, can_start: true, revision: workload.set.revision }
+    DesiredProcess {
+        spec,
+        address,
+        can_start: true,
+        revision: workload.set.revision,
+    }
 }
 
 /// Resolves a bare command name next to the agent's executable, falling back to `PATH`.
 fn resolve_command(program: &str, own: &Path) -> PathBuf {
     let beside = files::parent(own).join(program);
-    if !program.contains('/') && beside.is_file() { beside } else { PathBuf::from(program) }
+    if !program.contains('/') && beside.is_file() {
+        beside
+    } else {
+        PathBuf::from(program)
+    }
 }

@@ -40,18 +40,30 @@ pub(crate) struct Releases {
 
 impl Releases {
     pub(crate) fn new(control: Client) -> Self {
-        Self { control, downloads: BTreeMap::new(), completed: Arc::default() }
+        Self {
+            control,
+            downloads: BTreeMap::new(),
+            completed: Arc::default(),
+        }
     }
 
     /// Succeeds if the release is unpacked in `dir`. Otherwise it is downloaded, and the error has the last failure.
-    pub(super) fn ensure(&mut self, release: &ReleaseRef, dir: &Path) -> Result<(), Option<String>> {
+    pub(super) fn ensure(
+        &mut self,
+        release: &ReleaseRef,
+        dir: &Path,
+    ) -> Result<(), Option<String>> {
         if dir.exists() {
             self.downloads.remove(dir);
             return Ok(());
         }
         let download = self.downloads.entry(dir.to_owned()).or_insert_with(|| {
-            let (control, release, dir, completed) =
-                (self.control.clone(), release.clone(), dir.to_owned(), self.completed.clone());
+            let (control, release, dir, completed) = (
+                self.control.clone(),
+                release.clone(),
+                dir.to_owned(),
+                self.completed.clone(),
+            );
             let error = Arc::<Mutex<Option<String>>>::default();
             let last_error = error.clone();
             let task = tokio::spawn(async move {
@@ -74,16 +86,24 @@ impl Releases {
 }
 
 async fn download(control: &Client, release: &ReleaseRef, dir: &Path) -> Result<(), String> {
-    let (staging, dir, expected) =
-        (dir.with_extension("partial"), dir.to_owned(), release.package_sha256.clone());
+    let (staging, dir, expected) = (
+        dir.with_extension("partial"),
+        dir.to_owned(),
+        release.package_sha256.clone(),
+    );
     let package = staging.join("package");
     let fetch = async {
         files::remove_dir(&staging).and_then(|()| std::fs::create_dir_all(&staging))?;
         let request = control
-            .request(Method::GET, &format!("/v1/releases/{}/content", release.name))
+            .request(
+                Method::GET,
+                &format!("/v1/releases/{}/content", release.name),
+            )
             .timeout(DOWNLOAD_TIMEOUT);
-        let (mut response, mut file) =
-            (request.send().await.map_err(std::io::Error::other)?, tokio::fs::File::create(&package).await?);
+        let (mut response, mut file) = (
+            request.send().await.map_err(std::io::Error::other)?,
+            tokio::fs::File::create(&package).await?,
+        );
         while let Some(chunk) = response.chunk().await.map_err(std::io::Error::other)? {
             file.write_all(&chunk).await?;
         }
@@ -99,5 +119,7 @@ async fn download(control: &Client, release: &ReleaseRef, dir: &Path) -> Result<
             .and_then(|()| files::remove_dir(&staging))
             .map_err(|error| error.to_string())
     };
-    spawn_blocking(install).await.map_err(|error| error.to_string())?
+    spawn_blocking(install)
+        .await
+        .map_err(|error| error.to_string())?
 }

@@ -37,19 +37,26 @@ fn json_file(value: impl Serialize) -> Secret {
 impl HostView<'_> {
     /// The applications that run in this data center.
     pub(super) fn applications(&self) -> impl Iterator<Item = (&AppId, &Arc<Application>)> {
-        self.resources.applications.iter().filter(|(_, application)| {
-            !application.spec.suspended && application.spec.data_centers.contains(&self.options.dc)
-        })
+        self.resources
+            .applications
+            .iter()
+            .filter(|(_, application)| {
+                !application.spec.suspended
+                    && application.spec.data_centers.contains(&self.options.dc)
+            })
     }
 
     /// The application's key and the content of its certificate file, once the host has both.
     pub(super) fn keys(&self, name: &AppId) -> Option<(ApplicationKey, Secret)> {
-        let identity = std::fs::read_to_string(self.options.application_identity_file(name)).ok()?;
+        let identity =
+            std::fs::read_to_string(self.options.application_identity_file(name)).ok()?;
         Some((self.keyring?.application_key(name)?, Secret(identity)))
     }
 
     fn has_password(&self, application: &AppId, unit: &UnitId) -> bool {
-        let keys = self.keyring.map(|keyring| keyring.export_application(application, std::iter::once(unit)));
+        let keys = self
+            .keyring
+            .map(|keyring| keyring.export_application(application, std::iter::once(unit)));
         keys.is_some_and(|keys| keys.passwords.contains_key(unit))
     }
 
@@ -57,8 +64,10 @@ impl HostView<'_> {
         let mut workloads = Vec::new();
         for (name, application) in self.applications() {
             let keys = self.keys(name);
-            let credentials =
-                keys.clone().and_then(|keys| self.credentials(name, application, keys)).unwrap_or_default();
+            let credentials = keys
+                .clone()
+                .and_then(|keys| self.credentials(name, application, keys))
+                .unwrap_or_default();
             let waits_for = if credentials.is_empty() {
                 Some(Dependency::Credentials)
             } else {
@@ -66,8 +75,12 @@ impl HostView<'_> {
                     self.has_password(name, unit)
                 })
             };
-            let config =
-                self.resources.configs.get(name).map(|it| it.spec.values.clone()).unwrap_or_default();
+            let config = self
+                .resources
+                .configs
+                .get(name)
+                .map(|it| it.spec.values.clone())
+                .unwrap_or_default();
             let secrets = self
                 .resources
                 .secrets
@@ -78,7 +91,8 @@ impl HostView<'_> {
                 (CONFIG_FILE, json_file(config)),
                 (SECRETS_FILE, json_file(secrets.unwrap_or_default())),
             ]);
-            let DataCenterInstances { serving, idle } = application.status.instances_in(&self.options.dc);
+            let DataCenterInstances { serving, idle } =
+                application.status.instances_in(&self.options.dc);
             workloads.extend(idle.into_iter().chain([serving]).map(|set| {
                 Workload {
                     name: name.clone(),
@@ -92,7 +106,11 @@ impl HostView<'_> {
                         .unwrap_or_else(|| application.spec.template()),
                     credentials: credentials.clone(),
                     settings: settings.clone(),
-                    token: Secret(keys.as_ref().map(|(key, _)| key.token()).unwrap_or_default()),
+                    token: Secret(
+                        keys.as_ref()
+                            .map(|(key, _)| key.token())
+                            .unwrap_or_default(),
+                    ),
                 }
             }));
         }
@@ -108,9 +126,14 @@ impl HostView<'_> {
     ) -> Option<BTreeMap<&'static str, Secret>> {
         let (spec, units) = (
             &application.spec,
-            self.resources.units.iter().filter(|(_, unit)| unit.spec.application == *name),
+            self.resources
+                .units
+                .iter()
+                .filter(|(_, unit)| unit.spec.application == *name),
         );
-        let keys = self.keyring?.export_application(name, units.map(|(unit, _)| unit));
+        let keys = self
+            .keyring?
+            .export_application(name, units.map(|(unit, _)| unit));
         if spec.sdk {
             self.units.issuers.get(name.as_str())?;
             return Some(
@@ -122,8 +145,10 @@ impl HostView<'_> {
                 .into(),
             );
         }
-        let passwords =
-            keys.passwords.into_iter().filter_map(|(unit, roles)| Some((unit, roles.into_values().next()?)));
+        let passwords = keys
+            .passwords
+            .into_iter()
+            .filter_map(|(unit, roles)| Some((unit, roles.into_values().next()?)));
         let bindings = Bindings {
             key: key.0,
             passwords: passwords.collect(),
@@ -132,6 +157,12 @@ impl HostView<'_> {
             cache: spec.cache.map(|_| self.host.socket(spec.cache_port())),
             jobs: spec.jobs.clone(),
         };
-        Some([(IDENTITY_FILE, identity), (BINDINGS_FILE, json_file(bindings))].into())
+        Some(
+            [
+                (IDENTITY_FILE, identity),
+                (BINDINGS_FILE, json_file(bindings)),
+            ]
+            .into(),
+        )
     }
 }

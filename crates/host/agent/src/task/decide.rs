@@ -9,7 +9,9 @@ use dujiang_unit::agent::{self, Action, Process};
 use tokio::time::Instant;
 
 use super::member_names;
-use super::state::{FailedAction, Joined, RETRY_MAX, ReplicaTask, RunningAction, TRANSITION_WINDOW, cancel};
+use super::state::{
+    FailedAction, Joined, RETRY_MAX, ReplicaTask, RunningAction, TRANSITION_WINDOW, cancel,
+};
 use crate::actions::{self, ActionOutcome};
 
 /// First retry delay; doubles with each failure of the same action.
@@ -24,7 +26,10 @@ impl ReplicaTask {
     pub(super) fn next_step(&self) -> agent::Step {
         if let Some((stop, reason)) = self.exit() {
             let action = (!matches!(self.local.process, Process::Stopped { .. })).then_some(stop);
-            return agent::Step { action, reason: reason.to_owned() };
+            return agent::Step {
+                action,
+                reason: reason.to_owned(),
+            };
         }
         let unit = self.unit();
         agent::next(&self.view(unit.as_deref()))
@@ -46,7 +51,10 @@ impl ReplicaTask {
             "persisting the epoch".clone_into(&mut self.reason);
             return;
         }
-        let failed = self.failed.take().filter(|failed| step.action.as_ref() == Some(&failed.action));
+        let failed = self
+            .failed
+            .take()
+            .filter(|failed| step.action.as_ref() == Some(&failed.action));
         self.failed = failed;
         let Some(action) = step.action else { return };
         match &self.failed {
@@ -60,10 +68,18 @@ impl ReplicaTask {
     /// Starts persisting the unit's epoch, and returns true once it is on disk. Until then only a stop may
     /// run, so that the replica never acts under a lower epoch later.
     pub(super) fn persist_epoch(&mut self) -> bool {
-        let epoch = self.unit().map(|unit| unit.status.epoch).unwrap_or_default();
-        if epoch > self.local.epoch_seen && self.persisting.is_none() && Instant::now() >= self.persist_at {
+        let epoch = self
+            .unit()
+            .map(|unit| unit.status.epoch)
+            .unwrap_or_default();
+        if epoch > self.local.epoch_seen
+            && self.persisting.is_none()
+            && Instant::now() >= self.persist_at
+        {
             let replica = self.replica.clone();
-            self.persisting = Some(tokio::spawn(async move { replica.persist_epoch(epoch).await }));
+            self.persisting = Some(tokio::spawn(
+                async move { replica.persist_epoch(epoch).await },
+            ));
         }
         epoch <= self.local.epoch_seen
     }
@@ -105,15 +121,25 @@ impl ReplicaTask {
         }
         let until_ms = self.handle.lease().map_or(0, |lease| lease.until_ms);
         let mut renamed = action.clone();
-        if let (Action::SetSync { set } | Action::Promote { set, .. }, Some(unit)) = (&mut renamed, &unit) {
+        if let (Action::SetSync { set } | Action::Promote { set, .. }, Some(unit)) =
+            (&mut renamed, &unit)
+        {
             *set = member_names::to_hosts(set, &unit.status);
         }
-        let task = tokio::spawn(actions::execute(self.replica.clone(), renamed, upstream, until_ms));
+        let task = tokio::spawn(actions::execute(
+            self.replica.clone(),
+            renamed,
+            upstream,
+            until_ms,
+        ));
         self.running = Some(RunningAction { action, task });
     }
 
     /// The action's upstream: `Some(None)` if it needs none, `None` if its host is unknown.
-    #[expect(clippy::option_option, reason = "the only caller distinguishes the three cases")]
+    #[expect(
+        clippy::option_option,
+        reason = "the only caller distinguishes the three cases"
+    )]
     pub(super) fn upstream_of(&self, action: &Action) -> Option<Option<Upstream>> {
         let (Action::Clone { from }
         | Action::Rebuild { from, .. }
@@ -126,8 +152,15 @@ impl ReplicaTask {
     }
 
     pub(super) fn upstream(&self, dc: &DcId) -> Option<Upstream> {
-        let (_, address) = self.context.resources.borrow().replica(&self.handle.unit, dc)?;
-        Some(Upstream { dc: dc.clone(), address })
+        let (_, address) = self
+            .context
+            .resources
+            .borrow()
+            .replica(&self.handle.unit, dc)?;
+        Some(Upstream {
+            dc: dc.clone(),
+            address,
+        })
     }
 
     /// Cancels the running action if a change of the unit has made it obsolete.
@@ -139,9 +172,12 @@ impl ReplicaTask {
         self.revision = revision;
         self.transition_until = Instant::now() + TRANSITION_WINDOW;
         self.observe_at = Instant::now();
-        let Some(running) = self.running.take() else { return };
+        let Some(running) = self.running.take() else {
+            return;
+        };
         let busy = self.local.busy.take();
-        if !actions::may_cancel(&running.action) || self.next_step().action.as_ref() == Some(&running.action)
+        if !actions::may_cancel(&running.action)
+            || self.next_step().action.as_ref() == Some(&running.action)
         {
             self.local.busy = busy;
             self.running = Some(running);
@@ -152,7 +188,9 @@ impl ReplicaTask {
     }
 
     pub(super) async fn cancel_action(&mut self) {
-        let Some(running) = self.running.take() else { return };
+        let Some(running) = self.running.take() else {
+            return;
+        };
         tracing::info!(unit = %self.handle.unit, action = actions::name(&running.action), "action cancelled");
         cancel(&mut Some(running.task)).await;
         self.after_action();
@@ -174,7 +212,9 @@ impl ReplicaTask {
     }
 
     pub(super) fn on_action_finished(&mut self, result: Joined<ActionOutcome>) {
-        let Some(running) = self.running.take() else { return };
+        let Some(running) = self.running.take() else {
+            return;
+        };
         self.after_action();
         let name = actions::name(&running.action);
         let (reason, transient) = match result {
@@ -188,7 +228,9 @@ impl ReplicaTask {
                     self.healthy_until_ms = boottime_ms() + self.replica.timing().probe_ms_max;
                 }
                 match (running.action, outcome) {
-                    (_, ActionOutcome::Followed(compatibility)) => self.set_compatibility(compatibility),
+                    (_, ActionOutcome::Followed(compatibility)) => {
+                        self.set_compatibility(compatibility)
+                    }
                     (Action::SetSync { set }, ActionOutcome::Done) => self.confirmed = Some(set),
                     (Action::Clone { .. } | Action::Rebuild { .. } | Action::Rewind { .. }, _) => {
                         self.set_compatibility(WalCompatibility::Compatible);
@@ -200,11 +242,17 @@ impl ReplicaTask {
             Ok(Err(error)) => (error.chain(), error.is_transient()),
             Err(error) => (error.to_string(), false),
         };
-        let previous = self.failed.take().filter(|failed| failed.action == running.action);
+        let previous = self
+            .failed
+            .take()
+            .filter(|failed| failed.action == running.action);
         let in_transition = transient && Instant::now() < self.transition_until;
         let max = match running.action {
             _ if in_transition => RETRY_TRANSITION_MAX,
-            Action::Init | Action::Clone { .. } | Action::Rebuild { .. } | Action::Rewind { .. }
+            Action::Init
+            | Action::Clone { .. }
+            | Action::Rebuild { .. }
+            | Action::Rewind { .. }
                 if !transient =>
             {
                 RETRY_COPY_MAX
@@ -212,19 +260,30 @@ impl ReplicaTask {
             _ => RETRY_MAX,
         };
         // Right after a change of home, an upstream that is not ready yet is expected.
-        if !(in_transition && matches!(running.action, Action::Follow { .. } | Action::Clone { .. })) {
+        if !(in_transition
+            && matches!(running.action, Action::Follow { .. } | Action::Clone { .. }))
+        {
             self.error = Some(format!("{name} failed: {reason}"));
         }
-        if previous.as_ref().is_none_or(|failed| failed.reason != reason) {
+        if previous
+            .as_ref()
+            .is_none_or(|failed| failed.reason != reason)
+        {
             tracing::warn!(unit = %self.handle.unit, action = name, reason, "action failed; retrying");
         }
         let delay = previous.map_or(RETRY_MIN, |failed| (failed.delay * 2).min(max));
-        self.failed =
-            Some(FailedAction { action: running.action, reason, delay, retry_at: Instant::now() + delay });
+        self.failed = Some(FailedAction {
+            action: running.action,
+            reason,
+            delay,
+            retry_at: Instant::now() + delay,
+        });
     }
 
     pub(super) fn set_compatibility(&mut self, compatibility: WalCompatibility) {
-        (self.local.diverged, self.local.wal_removed) =
-            (compatibility == WalCompatibility::Diverged, compatibility == WalCompatibility::NeedsClone);
+        (self.local.diverged, self.local.wal_removed) = (
+            compatibility == WalCompatibility::Diverged,
+            compatibility == WalCompatibility::NeedsClone,
+        );
     }
 }

@@ -15,7 +15,9 @@ use dujiang_unit::lease::HeldLease;
 use tokio::task::{JoinError, JoinHandle};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::state::{Joined, RETRY_MAX, ReplicaTask, RunningAction, TaskContext, cancel, save_flushed};
+use super::state::{
+    Joined, RETRY_MAX, ReplicaTask, RunningAction, TaskContext, cancel, save_flushed,
+};
 use crate::actions::{self, ActionOutcome};
 use crate::handle::{Observation, ReplicaHandle};
 use crate::maintenance::Maintenance;
@@ -56,10 +58,17 @@ fn publish_failure(handle: &ReplicaHandle, context: &TaskContext, error: &Postgr
 }
 
 /// Opens the replica, after replacing its data if the unit has activated a copy since it last ran.
-async fn open(settings: &Settings, context: &TaskContext, host: &HostId) -> Result<Replica, PostgresError> {
+async fn open(
+    settings: &Settings,
+    context: &TaskContext,
+    host: &HostId,
+) -> Result<Replica, PostgresError> {
     let unit = {
         let resources = context.resources.borrow();
-        resources.unit_on(&settings.unit, host).filter(|_| resources.synced).cloned()
+        resources
+            .unit_on(&settings.unit, host)
+            .filter(|_| resources.synced)
+            .cloned()
     };
     if let Some(status) = unit.as_ref().map(|unit| &unit.status)
         && let Some(activation) = &status.activation
@@ -112,13 +121,18 @@ impl ReplicaTask {
     async fn adopted_lease(&self) -> Option<HeldLease> {
         let epoch = self.local.primary_epoch?;
         let left_ms = self.replica.lease_left_ms().await?;
-        Some(HeldLease { epoch, until_ms: boottime_ms() + left_ms })
+        Some(HeldLease {
+            epoch,
+            until_ms: boottime_ms() + left_ms,
+        })
     }
 
     async fn run(mut self) {
         loop {
             if self.observed {
-                self.handle.restart().observe(&self.local.process, boottime_ms());
+                self.handle
+                    .restart()
+                    .observe(&self.local.process, boottime_ms());
             }
             if let Some(unit) = self.unit() {
                 self.replica.set_timing(unit.status.timing);
@@ -164,7 +178,11 @@ impl ReplicaTask {
         if self.stale && self.reported.is_some() {
             return;
         }
-        let errors = [&self.error, &self.probe_failures.error, &self.enforce_failures.error];
+        let errors = [
+            &self.error,
+            &self.probe_failures.error,
+            &self.enforce_failures.error,
+        ];
         let observation = Observation {
             error: errors.into_iter().find_map(Clone::clone),
             observed: self.observed,
@@ -175,10 +193,15 @@ impl ReplicaTask {
         };
         self.handle.publish(observation);
         let unit = self.unit();
-        let moving = unit.as_ref().is_some_and(|unit| unit.status.phase != Phase::Serving);
+        let moving = unit
+            .as_ref()
+            .is_some_and(|unit| unit.status.phase != Phase::Serving);
         let view = self.view(unit.as_deref());
         // A renewal is requested immediately, because an adopted lease may be about to expire.
-        let current = (significant_fields(agent::report(&view, ""), moving), agent::renewal(&view));
+        let current = (
+            significant_fields(agent::report(&view, ""), moving),
+            agent::renewal(&view),
+        );
         if self.reported.as_ref() != Some(&current) {
             self.reported = Some(current);
             self.context.report_now.notify_one();
@@ -228,7 +251,9 @@ fn significant_fields(mut report: ReplicaReport, moving: bool) -> ReplicaReport 
 }
 
 async fn join<T>(task: &mut Option<JoinHandle<T>>) -> Result<T, JoinError> {
-    let Some(handle) = task.as_mut() else { return pending().await };
+    let Some(handle) = task.as_mut() else {
+        return pending().await;
+    };
     let result = handle.await;
     *task = None;
     result
@@ -252,11 +277,17 @@ mod tests {
     use super::*;
 
     fn primary(flushed: u64, open: bool) -> ReplicaReport {
-        let standby = StandbyReport { streaming: true, flushed: Lsn(flushed), lag_bytes: flushed };
+        let standby = StandbyReport {
+            streaming: true,
+            flushed: Lsn(flushed),
+            lag_bytes: flushed,
+        };
         ReplicaReport {
             revision: Revision(1),
             epoch_seen: Epoch(1),
-            data: DataState::Present { primary_epoch: Some(Epoch(1)) },
+            data: DataState::Present {
+                primary_epoch: Some(Epoch(1)),
+            },
             health: ReplicaHealth::default(),
             state: ReplicaState::Primary {
                 epoch: Epoch(1),
@@ -264,7 +295,10 @@ mod tests {
                 confirmed: None,
                 standbys: BTreeMap::from([(DcId::new("b").unwrap(), standby)]),
             },
-            position: Some(Position { timeline: 2, flushed: Lsn(flushed) }),
+            position: Some(Position {
+                timeline: 2,
+                flushed: Lsn(flushed),
+            }),
             replayed: None,
             promised_ms: flushed,
             note: String::new(),
@@ -276,8 +310,17 @@ mod tests {
 
     #[test]
     fn positions_are_significant_only_during_transitions() {
-        assert_eq!(significant_fields(primary(1, true), false), significant_fields(primary(2, true), false));
-        assert_ne!(significant_fields(primary(1, true), true), significant_fields(primary(2, true), true));
-        assert_ne!(significant_fields(primary(1, true), false), significant_fields(primary(1, false), false));
+        assert_eq!(
+            significant_fields(primary(1, true), false),
+            significant_fields(primary(2, true), false)
+        );
+        assert_ne!(
+            significant_fields(primary(1, true), true),
+            significant_fields(primary(2, true), true)
+        );
+        assert_ne!(
+            significant_fields(primary(1, true), false),
+            significant_fields(primary(1, false), false)
+        );
     }
 }

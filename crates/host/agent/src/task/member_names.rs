@@ -17,22 +17,40 @@ pub(crate) fn member_name(host: &HostId) -> DcId {
 
 /// The sync set under the names of its members' hosts. A member without a host cannot acknowledge, and is omitted.
 pub(super) fn to_hosts(set: &SyncSet, status: &UnitStatus) -> SyncSet {
-    let members = set.members.iter().filter_map(|dc| status.host_in(dc)).map(member_name).collect();
+    let members = set
+        .members
+        .iter()
+        .filter_map(|dc| status.host_in(dc))
+        .map(member_name)
+        .collect();
     SyncSet { members, ..*set }
 }
 
 /// Renames a primary's standbys and sync set to data centers. Standbys on other hosts than the placed ones are dropped.
 pub(super) fn to_data_centers(process: &mut Process, status: Option<&UnitStatus>) {
-    let Process::Primary { applied, standbys, .. } = process else { return };
+    let Process::Primary {
+        applied, standbys, ..
+    } = process
+    else {
+        return;
+    };
     let dc_of = |name: &DcId| {
-        let (dc, _) = status?.placement.iter().find(|(_, it)| it.host.as_str() == name.as_str())?;
+        let (dc, _) = status?
+            .placement
+            .iter()
+            .find(|(_, it)| it.host.as_str() == name.as_str())?;
         Some(dc.clone())
     };
-    *standbys =
-        std::mem::take(standbys).into_iter().filter_map(|(name, it)| Some((dc_of(&name)?, it))).collect();
+    *standbys = std::mem::take(standbys)
+        .into_iter()
+        .filter_map(|(name, it)| Some((dc_of(&name)?, it)))
+        .collect();
     *applied = applied.take().and_then(|set| {
         let members: Option<BTreeSet<DcId>> = set.members.iter().map(dc_of).collect();
-        Some(SyncSet { members: members?, ..set })
+        Some(SyncSet {
+            members: members?,
+            ..set
+        })
     });
 }
 
@@ -56,7 +74,11 @@ mod tests {
         assert_eq!(to_hosts(&set(&["b", "c"]), &status), set(&["b-new", "c"]));
 
         let translate = |applied: &[&str], connected: [&str; 2]| {
-            let report = StandbyReport { streaming: true, flushed: Lsn(1), lag_bytes: 0 };
+            let report = StandbyReport {
+                streaming: true,
+                flushed: Lsn(1),
+                lag_bytes: 0,
+            };
             let mut process = Process::Primary {
                 epoch: Epoch(1),
                 open: true,
@@ -67,10 +89,18 @@ mod tests {
                 healthy: true,
             };
             to_data_centers(&mut process, Some(&status));
-            let Process::Primary { applied, standbys, .. } = process else { unreachable!() };
+            let Process::Primary {
+                applied, standbys, ..
+            } = process
+            else {
+                unreachable!()
+            };
             (applied, standbys.into_keys().collect::<Vec<_>>())
         };
         assert_eq!(translate(&["b", "c"], ["b", "c"]), (None, vec![name("c")]));
-        assert_eq!(translate(&["b-new"], ["b-new", "c"]), (Some(set(&["b"])), vec![name("b"), name("c")]));
+        assert_eq!(
+            translate(&["b-new"], ["b-new", "c"]),
+            (Some(set(&["b"])), vec![name("b"), name("c")])
+        );
     }
 }

@@ -35,13 +35,18 @@ impl ReplicaTask {
     }
 
     pub(super) fn may_observe(&self) -> bool {
-        self.running.as_ref().is_none_or(|running| actions::may_observe(&running.action))
+        self.running
+            .as_ref()
+            .is_none_or(|running| actions::may_observe(&running.action))
     }
 
     pub(super) fn on_observed(&mut self, result: Joined<Process>) {
         let now = Instant::now();
         self.observed = true;
-        let responds = matches!(result, Ok(Ok(Process::Primary { .. } | Process::Standby { .. })));
+        let responds = matches!(
+            result,
+            Ok(Ok(Process::Primary { .. } | Process::Standby { .. }))
+        );
         match result {
             Ok(Ok(mut process)) => {
                 self.resolve_hosts(&mut process);
@@ -50,16 +55,28 @@ impl ReplicaTask {
                     // The state machine then applies and confirms the sync set again.
                     self.confirmed = None;
                 }
-                if let Process::Primary { confirmed, healthy, .. } = &mut process {
+                if let Process::Primary {
+                    confirmed, healthy, ..
+                } = &mut process
+                {
                     confirmed.clone_from(&self.confirmed);
                     *healthy = boottime_ms() < self.healthy_until_ms;
                 } else {
                     self.confirmed = None;
                 }
-                let streams =
-                    !matches!(process, Process::Standby { upstream: Some(_), streaming: false, .. });
-                self.not_streaming_since =
-                    if streams { None } else { self.not_streaming_since.or(Some(now)) };
+                let streams = !matches!(
+                    process,
+                    Process::Standby {
+                        upstream: Some(_),
+                        streaming: false,
+                        ..
+                    }
+                );
+                self.not_streaming_since = if streams {
+                    None
+                } else {
+                    self.not_streaming_since.or(Some(now))
+                };
                 self.local.process = process;
                 self.local.data = self.replica.data();
                 let health = self.replica.health();
@@ -106,7 +123,8 @@ impl ReplicaTask {
 
         // An override or an application's lock may be what blocks the agent, and the check removes both.
         let is_probe_slow = self.probing.is_some() && now > self.probe_at;
-        let has_failed = !responds || self.probe_failures.count > 0 || self.enforce_failures.count > 0;
+        let has_failed =
+            !responds || self.probe_failures.count > 0 || self.enforce_failures.count > 0;
         if is_probe_slow || has_failed || !self.is_settled() || self.replica.needs_check() {
             self.enforce_at = now;
         }
@@ -115,8 +133,14 @@ impl ReplicaTask {
     /// The WAL position up to which queries see commits; 0 if unknown.
     fn visible_lsn(&self) -> Lsn {
         match self.local.process {
-            Process::Primary { position: Some(position), .. } => position.flushed,
-            Process::Standby { replayed: Some(replayed), .. } => replayed,
+            Process::Primary {
+                position: Some(position),
+                ..
+            } => position.flushed,
+            Process::Standby {
+                replayed: Some(replayed),
+                ..
+            } => replayed,
             _ => Lsn(0),
         }
     }
@@ -126,11 +150,20 @@ impl ReplicaTask {
         let resources = self.context.resources.borrow();
         member_names::to_data_centers(
             process,
-            resources.units.get(&self.handle.unit).map(|unit| &unit.status),
+            resources
+                .units
+                .get(&self.handle.unit)
+                .map(|unit| &unit.status),
         );
         // A standby that was down may still point at a host that the upstream has left. It is neither following nor detached.
-        if let (Process::Standby { upstream, receiving, .. }, Some(configured)) =
-            (process, self.replica.state().upstream)
+        if let (
+            Process::Standby {
+                upstream,
+                receiving,
+                ..
+            },
+            Some(configured),
+        ) = (process, self.replica.state().upstream)
             && resources
                 .replica(&self.handle.unit, &configured.dc)
                 .is_some_and(|(_, now)| now != configured.address)
@@ -161,10 +194,17 @@ impl ReplicaTask {
     pub(super) fn is_settled(&self) -> bool {
         let Some(unit) = self.unit() else { return true };
         let converged = match &self.local.process {
-            Process::Primary { open, applied, confirmed, .. } => *open && applied == confirmed,
-            Process::Standby { upstream, streaming, .. } => {
-                *streaming && upstream.as_ref() == Some(&unit.status.home)
-            }
+            Process::Primary {
+                open,
+                applied,
+                confirmed,
+                ..
+            } => *open && applied == confirmed,
+            Process::Standby {
+                upstream,
+                streaming,
+                ..
+            } => *streaming && upstream.as_ref() == Some(&unit.status.home),
             _ => false,
         };
         converged && unit.status.phase == Phase::Serving && self.running.is_none()
@@ -199,14 +239,19 @@ impl ReplicaTask {
 
     /// Remaining lease of a primary; 0 if it has none or it has expired.
     pub(super) fn lease_left_ms(&self) -> Option<u64> {
-        let Process::Primary { epoch, .. } = self.local.process else { return None };
+        let Process::Primary { epoch, .. } = self.local.process else {
+            return None;
+        };
         let lease = self.handle.lease().filter(|lease| lease.epoch == epoch);
         Some(lease.map_or(0, |lease| lease.until_ms.saturating_sub(boottime_ms())))
     }
 
     /// True if PostgreSQL responds and no action is running.
     fn may_collect_stats(&self) -> bool {
-        let responsive = matches!(self.local.process, Process::Primary { .. } | Process::Standby { .. });
+        let responsive = matches!(
+            self.local.process,
+            Process::Primary { .. } | Process::Standby { .. }
+        );
         responsive && self.running.is_none()
     }
 
@@ -225,7 +270,10 @@ impl ReplicaTask {
     pub(super) async fn start_due_work(&mut self) {
         let now = Instant::now();
         if self.lease_left_ms() == Some(0)
-            && self.running.as_ref().is_some_and(|r| actions::may_cancel(&r.action))
+            && self
+                .running
+                .as_ref()
+                .is_some_and(|r| actions::may_cancel(&r.action))
         {
             // Stopping a primary without a lease takes precedence.
             self.cancel_action().await;
@@ -248,7 +296,9 @@ impl ReplicaTask {
         if self.may_enforce() && now >= self.enforce_at {
             self.enforce_at = now + ROUTINE_INTERVAL;
             let replica = self.replica.clone();
-            self.enforcing = Some(tokio::spawn(async move { replica.enforce_configuration().await }));
+            self.enforcing = Some(tokio::spawn(async move {
+                replica.enforce_configuration().await
+            }));
         }
         if now >= self.certificate_check_at {
             self.certificate_check_at = now + CERTIFICATE_CHECK_INTERVAL;
@@ -274,19 +324,30 @@ impl ReplicaTask {
     }
 
     pub(super) fn recheck_upstream(&mut self, now: Instant) {
-        let due = self.not_streaming_since.is_some_and(|since| now - since > RECHECK_UPSTREAM_AFTER);
+        let due = self
+            .not_streaming_since
+            .is_some_and(|since| now - since > RECHECK_UPSTREAM_AFTER);
         if !due || self.checking_upstream.is_some() || self.running.is_some() {
             return;
         }
-        let Some(upstream) = self.replica.state().upstream else { return };
+        let Some(upstream) = self.replica.state().upstream else {
+            return;
+        };
         let replica = self.replica.clone();
-        self.checking_upstream = Some(tokio::spawn(async move { replica.resume_following(&upstream).await }));
+        self.checking_upstream = Some(tokio::spawn(async move {
+            replica.resume_following(&upstream).await
+        }));
     }
 
     /// Schedules a checkpoint after a promotion: a primary that crashes before its first checkpoint cannot be
     /// rewound. The delay lets held requests use the disk first.
     pub(super) fn checkpoint(&mut self, now: Instant) {
-        let Process::Primary { epoch, open: true, .. } = self.local.process else { return };
+        let Process::Primary {
+            epoch, open: true, ..
+        } = self.local.process
+        else {
+            return;
+        };
         if self.checkpoint.0 < epoch {
             self.checkpoint = (epoch, Some(now + CHECKPOINT_AFTER));
         }

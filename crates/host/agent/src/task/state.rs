@@ -123,7 +123,11 @@ pub(super) struct ReplicaTask {
 }
 
 impl ReplicaTask {
-    pub(super) fn new(replica: Arc<Replica>, context: TaskContext, handle: Arc<ReplicaHandle>) -> Self {
+    pub(super) fn new(
+        replica: Arc<Replica>,
+        context: TaskContext,
+        handle: Arc<ReplicaHandle>,
+    ) -> Self {
         let now = Instant::now();
         let state = replica.state();
         let local = LocalState {
@@ -180,7 +184,10 @@ impl ReplicaTask {
         let resources = self.context.resources.borrow();
         let is_current =
             |unit: &&Arc<Unit>| resources.synced && !unit.status.supersedes(self.local.epoch_seen);
-        resources.unit_on(&self.handle.unit, &self.handle.host).filter(is_current).cloned()
+        resources
+            .unit_on(&self.handle.unit, &self.handle.host)
+            .filter(is_current)
+            .cloned()
     }
 
     /// Why the task must end, and how it stops PostgreSQL first. If the unit still has a replica here, the agent starts
@@ -189,7 +196,12 @@ impl ReplicaTask {
         let resources = self.context.resources.borrow();
         let status = match resources.unit_on(&self.handle.unit, &self.handle.host) {
             _ if !resources.synced => return None,
-            None => return Some((Action::StopNow, "the unit has no replica on this host any more")),
+            None => {
+                return Some((
+                    Action::StopNow,
+                    "the unit has no replica on this host any more",
+                ));
+            }
             Some(unit) => &unit.status,
         };
         if status.supersedes(self.local.epoch_seen) {
@@ -205,7 +217,14 @@ impl ReplicaTask {
 
     pub(super) fn view<'a>(&'a self, unit: Option<&'a Unit>) -> AgentView<'a> {
         let (dc, local, promises) = (&self.handle.dc, &self.local, self.handle.promises());
-        AgentView { dc, unit, local, lease: self.handle.lease(), promises, now_ms: boottime_ms() }
+        AgentView {
+            dc,
+            unit,
+            local,
+            lease: self.handle.lease(),
+            promises,
+            now_ms: boottime_ms(),
+        }
     }
 }
 

@@ -75,17 +75,30 @@ impl Archiver {
     /// The state as of the last command.
     pub fn status(&self) -> BackupStatus {
         let progress = lock(&self.progress);
-        let newest = progress.series.as_ref().and_then(|series| series.backups.last());
-        let damage = newest.filter(|backup| backup.has_checksum_errors).map(|backup| {
-            format!(
-                "backup {} contains damaged pages; move the unit, then rebuild this replica",
-                backup.label
-            )
-        });
+        let newest = progress
+            .series
+            .as_ref()
+            .and_then(|series| series.backups.last());
+        let damage = newest
+            .filter(|backup| backup.has_checksum_errors)
+            .map(|backup| {
+                format!(
+                    "backup {} contains damaged pages; move the unit, then rebuild this replica",
+                    backup.label
+                )
+            });
         BackupStatus {
             series: progress.series.clone(),
-            windows: progress.series.as_ref().map(|it| it.windows(progress.until)).unwrap_or_default(),
-            error: progress.archive_error.clone().or_else(|| progress.backup_error.clone()).or(damage),
+            windows: progress
+                .series
+                .as_ref()
+                .map(|it| it.windows(progress.until))
+                .unwrap_or_default(),
+            error: progress
+                .archive_error
+                .clone()
+                .or_else(|| progress.backup_error.clone())
+                .or(damage),
         }
     }
 
@@ -98,7 +111,11 @@ impl Archiver {
                 Some(cursor) => cursor,
                 None => self.connect().await?,
             };
-            let until = if flush { Some(switch_segment(&cursor.session).await?) } else { None };
+            let until = if flush {
+                Some(switch_segment(&cursor.session).await?)
+            } else {
+                None
+            };
             self.push_segments(&mut cursor).await?;
             if flush {
                 let series = self.repository.series(&cursor.stanza).await?;
@@ -108,8 +125,10 @@ impl Archiver {
             Ok(slot.insert(cursor).stanza.clone())
         };
         let result: Result<_, PostgresError> = result.await;
-        lock(&self.progress).archive_error =
-            result.as_ref().err().map(|error| format!("cannot archive WAL: {}", error.chain()));
+        lock(&self.progress).archive_error = result
+            .as_ref()
+            .err()
+            .map(|error| format!("cannot archive WAL: {}", error.chain()));
         result
     }
 
@@ -118,8 +137,10 @@ impl Archiver {
         let _running = self.backup.lock().await;
         let stanza = self.archive(true).await?;
         let result = self.take_backup(&stanza, kind).await;
-        lock(&self.progress).backup_error =
-            result.as_ref().err().map(|error| format!("the last backup failed: {}", error.chain()));
+        lock(&self.progress).backup_error = result
+            .as_ref()
+            .err()
+            .map(|error| format!("the last backup failed: {}", error.chain()));
         result
     }
 
@@ -127,7 +148,10 @@ impl Archiver {
     pub async fn back_up_if_due(&self) -> Result<Option<Backup>, PostgresError> {
         let due = {
             let progress = lock(&self.progress);
-            let series = progress.series.as_ref().filter(|_| progress.archive_error.is_none());
+            let series = progress
+                .series
+                .as_ref()
+                .filter(|_| progress.archive_error.is_none());
             series.and_then(|series| series.due(&self.repository.spec.schedule, Timestamp::now()))
         };
         match due.filter(|_| self.backup.try_lock().is_ok()) {
@@ -139,22 +163,48 @@ impl Archiver {
     async fn take_backup(&self, stanza: &str, kind: BackupType) -> Result<Backup, PostgresError> {
         let repository = &self.repository;
         let catalog = self.catalog.lock().await;
-        let due = repository.series(stanza).await?.due(&repository.spec.schedule, Timestamp::now());
-        let kind =
-            if [Some(kind), due].contains(&Some(BackupType::Full)) { "--type=full" } else { "--type=diff" };
+        let due = repository
+            .series(stanza)
+            .await?
+            .due(&repository.spec.schedule, Timestamp::now());
+        let kind = if [Some(kind), due].contains(&Some(BackupType::Full)) {
+            "--type=full"
+        } else {
+            "--type=diff"
+        };
         let env = repository.environment(Some(stanza))?;
-        repository.run_with(env.clone(), &["backup", kind], LONG_TIMEOUT, Priority::Rebuild).await?;
-        let label = repository.stanza(stanza).await?.newest_label().map(str::to_owned);
+        repository
+            .run_with(
+                env.clone(),
+                &["backup", kind],
+                LONG_TIMEOUT,
+                Priority::Rebuild,
+            )
+            .await?;
+        let label = repository
+            .stanza(stanza)
+            .await?
+            .newest_label()
+            .map(str::to_owned);
         drop(catalog);
         self.archive(true).await?;
-        let backups = self.status().series.into_iter().flat_map(|series| series.backups);
-        let backup = backups.rev().find(|backup| Some(&backup.label) == label.as_ref());
-        let backup =
-            backup.ok_or_else(|| PostgresError::State("its WAL is missing from the archive".to_owned()))?;
+        let backups = self
+            .status()
+            .series
+            .into_iter()
+            .flat_map(|series| series.backups);
+        let backup = backups
+            .rev()
+            .find(|backup| Some(&backup.label) == label.as_ref());
+        let backup = backup.ok_or_else(|| {
+            PostgresError::State("its WAL is missing from the archive".to_owned())
+        })?;
         // A damaged backup must not displace an intact one.
         if !backup.has_checksum_errors {
             let _catalog = self.catalog.lock().await;
-            repository.run_with(env, &["expire"], LONG_TIMEOUT, Priority::Rebuild).await?;
+            repository
+                .run_with(env, &["expire"], LONG_TIMEOUT, Priority::Rebuild)
+                .await?;
         }
         self.archive(true).await.map(|_| backup)
     }
@@ -163,7 +213,13 @@ impl Archiver {
     pub async fn mark_verified(&self, label: &str) -> Result<(), PostgresError> {
         let stanza = self.archive(false).await?;
         let catalog = self.catalog.lock().await;
-        self.repository.annotate(&stanza, label, &format!("{VERIFIED}={:.0}", Timestamp::now())).await?;
+        self.repository
+            .annotate(
+                &stanza,
+                label,
+                &format!("{VERIFIED}={:.0}", Timestamp::now()),
+            )
+            .await?;
         drop(catalog);
         self.archive(true).await.map(drop)
     }
@@ -172,19 +228,21 @@ impl Archiver {
     async fn connect(&self) -> Result<Cursor, PostgresError> {
         let (repository, replica) = (&self.repository, &self.repository.replica);
         let session = replica.new_session().await?;
-        let sql =
-            "SELECT system_identifier, pg_walfile_name(pg_current_wal_flush_lsn()) FROM pg_control_system()";
+        let sql = "SELECT system_identifier, pg_walfile_name(pg_current_wal_flush_lsn()) FROM pg_control_system()";
         let row = session.row("read the WAL position", sql).await?;
         let current = field::<String>(&row, 1).and_then(|name| wal::segment_start(&name));
         let (system, current) = field::<i64>(&row, 0).zip(current).ok_or_else(no_position)?;
         advance_slot(&session, 0).await?;
         // An activated copy has the system identifier of the database that it replaced, but a history of its own.
         let marker = replica.pgdata().join(ACTIVATED_FILE);
-        let activated =
-            files::if_exists(std::fs::read_to_string(&marker)).map_err(file_error("read", &marker))?;
-        let (stanza, pg_wal) =
-            (format!("{system}-{}", activated.as_deref().unwrap_or("0")), replica.pg_wal());
-        let history = wal::read_history(&pg_wal, current.timeline).map_err(file_error("read", &pg_wal))?;
+        let activated = files::if_exists(std::fs::read_to_string(&marker))
+            .map_err(file_error("read", &marker))?;
+        let (stanza, pg_wal) = (
+            format!("{system}-{}", activated.as_deref().unwrap_or("0")),
+            replica.pg_wal(),
+        );
+        let history =
+            wal::read_history(&pg_wal, current.timeline).map_err(file_error("read", &pg_wal))?;
         let mut info = repository.stanza(&stanza).await?;
         if info.archived().is_none() {
             repository.run(Some(&stanza), &["stanza-create"]).await?;
@@ -198,17 +256,27 @@ impl Archiver {
                     "the archive already has the later timeline {timeline}"
                 )));
             }
-            Some(end) if history.contains(end.timeline) => history.fork(end, &history).unwrap_or(end.flushed),
-            Some(end) => {
-                history.fork(end, &repository.history(&info, end.timeline).await?).unwrap_or(end.flushed)
+            Some(end) if history.contains(end.timeline) => {
+                history.fork(end, &history).unwrap_or(end.flushed)
             }
+            Some(end) => history
+                .fork(end, &repository.history(&info, end.timeline).await?)
+                .unwrap_or(end.flushed),
         };
-        Ok(Cursor { session, stanza, history, next: resume_at.0 / SEGMENT_BYTES, announced: 1 })
+        Ok(Cursor {
+            session,
+            stanza,
+            history,
+            next: resume_at.0 / SEGMENT_BYTES,
+            announced: 1,
+        })
     }
 
     async fn push_segments(&self, cursor: &mut Cursor) -> Result<(), PostgresError> {
-        let row =
-            cursor.session.prepared_row("read the WAL position", "SELECT pg_current_wal_flush_lsn()").await?;
+        let row = cursor
+            .session
+            .prepared_row("read the WAL position", "SELECT pg_current_wal_flush_lsn()")
+            .await?;
         let current = field::<Lsn>(&row, 0).ok_or_else(no_position)?.0 / SEGMENT_BYTES;
         let pg_wal = self.repository.replica.pg_wal();
         while cursor.next < current {
@@ -218,11 +286,16 @@ impl Archiver {
                 // A restore targets the timeline of the last segment, so it ignores a history without segments.
                 if timeline > cursor.announced {
                     let history = display(&pg_wal.join(format!("{timeline:08X}.history")));
-                    self.repository.run(Some(&cursor.stanza), &["archive-push", &history]).await?;
+                    self.repository
+                        .run(Some(&cursor.stanza), &["archive-push", &history])
+                        .await?;
                     cursor.announced = timeline;
                 }
                 self.repository
-                    .run(Some(&cursor.stanza), &["archive-push", "--compress-level=1", &display(&file)])
+                    .run(
+                        Some(&cursor.stanza),
+                        &["archive-push", "--compress-level=1", &display(&file)],
+                    )
                     .await?;
                 cursor.next += 1;
             } else {
@@ -243,7 +316,9 @@ impl Archiver {
         tracing::error!(%unit, start = %Lsn(start), end = %Lsn(end), "WAL was removed before it was archived");
         let _catalog = self.catalog.lock().await;
         if let Some(label) = self.repository.stanza(&cursor.stanza).await?.newest_label() {
-            self.repository.annotate(&cursor.stanza, label, &format!("{GAP}{start}={end}")).await?;
+            self.repository
+                .annotate(&cursor.stanza, label, &format!("{GAP}{start}={end}"))
+                .await?;
         }
         Ok(())
     }
@@ -254,7 +329,12 @@ pub async fn drop_archive_slot(replica: &Replica) -> Result<(), PostgresError> {
     let sql = format!(
         "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = '{SLOT}'"
     );
-    replica.new_session().await?.rows("drop the archive's slot", &sql).await.map(drop)
+    replica
+        .new_session()
+        .await?
+        .rows("drop the archive's slot", &sql)
+        .await
+        .map(drop)
 }
 
 fn no_position() -> PostgresError {
@@ -263,20 +343,43 @@ fn no_position() -> PostgresError {
 
 /// Completes the current segment, and returns a time that one of its commits follows. Recovery to a time needs such a commit.
 async fn switch_segment(session: &Session) -> Result<Timestamp, PostgresError> {
-    let row = session.row("read the clock", "SELECT (extract(epoch FROM now()) * 1e6)::bigint").await?;
-    session.rows("write the probe", "UPDATE dujiang.probe SET written_at = now()").await?;
-    session.rows_within(CHECKPOINT_TIMEOUT, "switch the WAL segment", "SELECT pg_switch_wal()").await?;
-    field(&row, 0).and_then(|us| Timestamp::from_microsecond(us).ok()).ok_or_else(no_position)
+    let row = session
+        .row(
+            "read the clock",
+            "SELECT (extract(epoch FROM now()) * 1e6)::bigint",
+        )
+        .await?;
+    session
+        .rows(
+            "write the probe",
+            "UPDATE dujiang.probe SET written_at = now()",
+        )
+        .await?;
+    session
+        .rows_within(
+            CHECKPOINT_TIMEOUT,
+            "switch the WAL segment",
+            "SELECT pg_switch_wal()",
+        )
+        .await?;
+    field(&row, 0)
+        .and_then(|us| Timestamp::from_microsecond(us).ok())
+        .ok_or_else(no_position)
 }
 
 /// Releases the WAL before a segment. Creates the slot if it is missing or was invalidated.
 async fn advance_slot(session: &Session, segment: u64) -> Result<(), PostgresError> {
-    let (to, slot) =
-        (Lsn(segment * SEGMENT_BYTES), format!("FROM pg_replication_slots WHERE slot_name = '{SLOT}'"));
+    let (to, slot) = (
+        Lsn(segment * SEGMENT_BYTES),
+        format!("FROM pg_replication_slots WHERE slot_name = '{SLOT}'"),
+    );
     let sql = format!(
         "SELECT pg_drop_replication_slot(slot_name) {slot} AND wal_status = 'lost';
          SELECT pg_create_physical_replication_slot('{SLOT}', true) WHERE NOT EXISTS (SELECT {slot});
          SELECT pg_replication_slot_advance(slot_name, '{to}') {slot} AND restart_lsn < '{to}'"
     );
-    session.rows_within(CHECKPOINT_TIMEOUT, "advance the archive's slot", &sql).await.map(drop)
+    session
+        .rows_within(CHECKPOINT_TIMEOUT, "advance the archive's slot", &sql)
+        .await
+        .map(drop)
 }

@@ -41,36 +41,56 @@ pub struct CopyServer {
 impl CopyServer {
     /// Prepares a stopped server on a free port.
     pub(super) async fn new(owner: &Settings, name: &str) -> Result<Self, PostgresError> {
-        let free = TcpListener::bind((owner.address.ip(), 0)).and_then(|listener| listener.local_addr());
+        let free =
+            TcpListener::bind((owner.address.ip(), 0)).and_then(|listener| listener.local_addr());
         let address = free.map_err(file_error("allocate a port for", Path::new(name)))?;
-        let replica = Replica::open(Settings { address, ..copy_settings(owner, name)? }).await?;
+        let replica = Replica::open(Settings {
+            address,
+            ..copy_settings(owner, name)?
+        })
+        .await?;
         // The server of an earlier agent listens on another port.
         replica.stop_now().await?;
-        Ok(Self { recovered_until: Timestamp::UNIX_EPOCH, replica })
+        Ok(Self {
+            recovered_until: Timestamp::UNIX_EPOCH,
+            replica,
+        })
     }
 
     /// Starts a complete copy, and waits until it accepts queries.
     pub async fn start(owner: &Settings, name: &str) -> Result<Self, PostgresError> {
-        let record = list_copies(owner)?.into_iter().find(|copy| copy.name == name);
-        let record =
-            record.ok_or_else(|| PostgresError::State(format!("there is no copy {name} in {}", owner.dc)))?;
+        let record = list_copies(owner)?
+            .into_iter()
+            .find(|copy| copy.name == name);
+        let record = record.ok_or_else(|| {
+            PostgresError::State(format!("there is no copy {name} in {}", owner.dc))
+        })?;
         let mut server = Self::new(owner, name).await?;
         server.launch(record).await.map(|_| server)
     }
 
     /// Starts the server, and stores `record` with the time of the last commit.
-    pub(super) async fn launch(&mut self, mut record: DatabaseCopy) -> Result<DatabaseCopy, PostgresError> {
+    pub(super) async fn launch(
+        &mut self,
+        mut record: DatabaseCopy,
+    ) -> Result<DatabaseCopy, PostgresError> {
         self.replica.start().await?;
         self.replica.wait_for_replay().await?;
         let sql = "SELECT (extract(epoch FROM written_at) * 1e6)::bigint FROM dujiang.probe";
         let session = self.replica.session().await?;
-        let rows = session.rows_within(QUERY_TIMEOUT, "read the last commit's time", sql).await?;
-        let time = rows.first().and_then(|row| Timestamp::from_microsecond(field(row, 0)?).ok());
+        let rows = session
+            .rows_within(QUERY_TIMEOUT, "read the last commit's time", sql)
+            .await?;
+        let time = rows
+            .first()
+            .and_then(|row| Timestamp::from_microsecond(field(row, 0)?).ok());
         self.recovered_until =
             time.ok_or_else(|| PostgresError::State("the copy has no probe row".to_owned()))?;
         record.recovered_until = time;
         let path = self.replica.settings.dir.join(RECORD);
-        files::write_json(&path, &record).map_err(file_error("write", &path)).map(|()| record)
+        files::write_json(&path, &record)
+            .map_err(file_error("write", &path))
+            .map(|()| record)
     }
 
     /// The copy's database.
@@ -81,7 +101,11 @@ impl CopyServer {
     /// Where it listens, and what it holds.
     pub fn endpoint(&self) -> CopyEndpoint {
         let Settings { dc, address, .. } = &self.replica.settings;
-        CopyEndpoint { dc: dc.clone(), address: *address, recovered_until: self.recovered_until }
+        CopyEndpoint {
+            dc: dc.clone(),
+            address: *address,
+            recovered_until: self.recovered_until,
+        }
     }
 
     /// Keeps the server running for another 30 seconds. Fails if it has stopped.
@@ -103,7 +127,10 @@ fn copies_dir(owner: &Settings) -> PathBuf {
 fn copy_settings(owner: &Settings, name: &str) -> Result<Settings, PostgresError> {
     check_name(name).map_err(|error| PostgresError::State(error.to_string()))?;
     let dir = copies_dir(owner).join(name);
-    let tuning = Tuning { shared_buffers_mb: SHARED_BUFFERS_MB, ..owner.tuning };
+    let tuning = Tuning {
+        shared_buffers_mb: SHARED_BUFFERS_MB,
+        ..owner.tuning
+    };
     Ok(Settings {
         run: dir.join("run"),
         log: dir.join("log"),
@@ -117,12 +144,17 @@ fn copy_settings(owner: &Settings, name: &str) -> Result<Settings, PostgresError
 /// The complete copies beside a replica, by name. Blocks on the disk.
 pub fn list_copies(owner: &Settings) -> Result<Vec<DatabaseCopy>, PostgresError> {
     let (dir, mut copies) = (copies_dir(owner), Vec::<DatabaseCopy>::new());
-    for entry in
-        files::if_exists(dir.read_dir()).map_err(file_error("list", &dir))?.into_iter().flatten().flatten()
+    for entry in files::if_exists(dir.read_dir())
+        .map_err(file_error("list", &dir))?
+        .into_iter()
+        .flatten()
+        .flatten()
     {
         let record = entry.path().join(RECORD);
         if entry.path().join("pgdata").exists() {
-            copies.extend(files::read_json::<DatabaseCopy>(&record).map_err(file_error("read", &record))?);
+            copies.extend(
+                files::read_json::<DatabaseCopy>(&record).map_err(file_error("read", &record))?,
+            );
         }
     }
     copies.sort_by(|a, b| a.name.cmp(&b.name));
@@ -148,7 +180,10 @@ pub async fn install_activated_copy(
 ) -> Result<(), PostgresError> {
     let before = match State::load(&owner.dir) {
         Err(PostgresError::File { source, .. })
-            if matches!(source.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof) =>
+            if matches!(
+                source.kind(),
+                ErrorKind::InvalidData | ErrorKind::UnexpectedEof
+            ) =>
         {
             State::default()
         }
@@ -158,7 +193,10 @@ pub async fn install_activated_copy(
         return Ok(());
     }
     Replica::open(owner.clone()).await?.stop_now().await?;
-    let (data, source) = (owner.dir.join("pgdata"), copy_settings(owner, &activation.copy)?);
+    let (data, source) = (
+        owner.dir.join("pgdata"),
+        copy_settings(owner, &activation.copy)?,
+    );
     let source_data = source.dir.join("pgdata");
     if is_source && !source.dir.join(RECORD).exists() {
         return Err(PostgresError::Missing(format!(
@@ -173,15 +211,26 @@ pub async fn install_activated_copy(
     if is_source && !is_installed {
         Replica::open(source.clone()).await?.stop_now().await?;
         shared_memory::release(&owner.installation, &source_data);
-        let (marker, seconds) = (source_data.join(ACTIVATED_FILE), activation.at.as_second().to_string());
+        let (marker, seconds) = (
+            source_data.join(ACTIVATED_FILE),
+            activation.at.as_second().to_string(),
+        );
         files::write_durably(&marker, seconds.as_bytes(), files::MODE_SECRET)
             .map_err(file_error("write", &marker))?;
         owner.installation.chown(&marker)?;
         rename(&source_data, &data)?;
     }
-    State { epoch_seen: activation.epoch, ..State::default() }.write(&owner.dir.join(state::FILE))?;
+    State {
+        epoch_seen: activation.epoch,
+        ..State::default()
+    }
+    .write(&owner.dir.join(state::FILE))?;
     tracing::warn!(unit = %owner.unit, epoch = %activation.epoch, copy = activation.copy, "replaced the replica's data");
-    if is_source { delete_copy(owner, &activation.copy).await } else { Ok(()) }
+    if is_source {
+        delete_copy(owner, &activation.copy).await
+    } else {
+        Ok(())
+    }
 }
 
 /// Turns a replica's data directory into a copy.
@@ -199,8 +248,14 @@ fn retire(
     let dir = copies_dir(owner).join(&name);
     let timeline = u32::try_from(before.epoch_seen.next().0).unwrap_or(u32::MAX);
     let primary_epoch = before.primary_epoch;
-    let record =
-        DatabaseCopy { name, operation: None, backup: None, recovered_until: None, timeline, primary_epoch };
+    let record = DatabaseCopy {
+        name,
+        operation: None,
+        backup: None,
+        recovered_until: None,
+        timeline,
+        primary_epoch,
+    };
     fs::create_dir_all(&dir)
         .and_then(|()| files::write_json(&dir.join(RECORD), &record))
         .map_err(file_error("create", &dir))?;
@@ -211,5 +266,8 @@ fn retire(
 
 fn rename(from: &Path, to: &Path) -> Result<(), PostgresError> {
     let sync = |path| files::sync_dir(files::parent(path));
-    fs::rename(from, to).and_then(|()| sync(to)).and_then(|()| sync(from)).map_err(file_error("move", from))
+    fs::rename(from, to)
+        .and_then(|()| sync(to))
+        .and_then(|()| sync(from))
+        .map_err(file_error("move", from))
 }

@@ -87,21 +87,26 @@ impl Stanza {
     /// Fails if the stanza is missing or unreadable. `info` itself succeeds then.
     pub(super) fn check(&self) -> Result<(), PostgresError> {
         let error = match self.repo.first().map(|repo| &repo.status) {
-            Some(Status { code: STATUS_NO_STANZA, .. }) => {
+            Some(Status {
+                code: STATUS_NO_STANZA,
+                ..
+            }) => {
                 format!("the repository has no series {}", self.name)
             }
             // The message quotes the undecrypted file.
-            Some(Status { code: STATUS_ERROR, message })
-                if message.starts_with("[FormatError]") || message.starts_with("[CryptoError]") =>
-            {
+            Some(Status {
+                code: STATUS_ERROR,
+                message,
+            }) if message.starts_with("[FormatError]") || message.starts_with("[CryptoError]") => {
                 format!(
                     "cannot decrypt the series {}: it is damaged, or was written with another platform secret",
                     self.name
                 )
             }
-            Some(Status { code: STATUS_ERROR, message }) => {
-                message.lines().take(2).collect::<Vec<_>>().join(" ")
-            }
+            Some(Status {
+                code: STATUS_ERROR,
+                message,
+            }) => message.lines().take(2).collect::<Vec<_>>().join(" "),
             _ => return Ok(()),
         };
         Err(PostgresError::State(error))
@@ -109,13 +114,20 @@ impl Stanza {
 
     /// The directory of its WAL within the repository.
     pub(super) fn archive_path(&self) -> String {
-        format!("archive/{}/{}", self.name, self.archive.last().map_or("", |archive| &archive.id))
+        format!(
+            "archive/{}/{}",
+            self.name,
+            self.archive.last().map_or("", |archive| &archive.id)
+        )
     }
 
     /// The end of the last archived segment.
     pub(super) fn archived(&self) -> Option<Position> {
         let start = wal::segment_start(self.archive.last()?.max.as_ref()?)?;
-        Some(Position { flushed: Lsn(start.flushed.0 + wal::SEGMENT_BYTES), ..start })
+        Some(Position {
+            flushed: Lsn(start.flushed.0 + wal::SEGMENT_BYTES),
+            ..start
+        })
     }
 
     /// The label of the newest backup, whether or not it is restorable.
@@ -128,30 +140,56 @@ impl Stanza {
         let gap = |(key, end): (&String, &String)| {
             Some(Lsn(key.strip_prefix(GAP)?.parse().ok()?)..Lsn(end.parse().ok()?))
         };
-        let gaps: Vec<Range<Lsn>> =
-            self.backup.iter().flat_map(|it| &it.annotation).filter_map(gap).collect();
+        let gaps: Vec<Range<Lsn>> = self
+            .backup
+            .iter()
+            .flat_map(|it| &it.annotation)
+            .filter_map(gap)
+            .collect();
         let convert = |info: &BackupInfo| {
             let first = wal::segment_start(self.archive.last()?.min.as_ref()?)?;
             let timeline = wal::segment_start(&info.archive.stop)?.timeline;
-            let own = History { timeline, ancestors: Vec::new() };
+            let own = History {
+                timeline,
+                ancestors: Vec::new(),
+            };
             let is_restorable = first.flushed <= info.lsn.start
                 && info.lsn.stop <= self.archived()?.flushed
-                && history.fork(Position { timeline, flushed: info.lsn.stop }, &own).is_none();
+                && history
+                    .fork(
+                        Position {
+                            timeline,
+                            flushed: info.lsn.stop,
+                        },
+                        &own,
+                    )
+                    .is_none();
             is_restorable.then_some(Backup {
                 label: info.label.clone(),
-                kind: if info.kind == "full" { BackupType::Full } else { BackupType::Differential },
+                kind: if info.kind == "full" {
+                    BackupType::Full
+                } else {
+                    BackupType::Differential
+                },
                 started_at: Timestamp::from_second(info.timestamp.start).ok()?,
                 finished_at: Timestamp::from_second(info.timestamp.stop.checked_add(1)?).ok()?,
                 bytes: info.info.size,
                 stored_bytes: info.info.repository.delta,
                 has_checksum_errors: info.error,
-                verified_at: info.annotation.get(VERIFIED).and_then(|time| time.parse().ok()),
+                verified_at: info
+                    .annotation
+                    .get(VERIFIED)
+                    .and_then(|time| time.parse().ok()),
                 later_gaps: later_gaps(&(info.lsn.start..info.lsn.stop), &gaps)?,
             })
         };
         Series {
             name: self.name.clone(),
-            major_version: self.db.last().map(|db| db.version.clone()).unwrap_or_default(),
+            major_version: self
+                .db
+                .last()
+                .map(|db| db.version.clone())
+                .unwrap_or_default(),
             backups: self.backup.iter().filter_map(convert).collect(),
             archived: self.archived(),
             error: None,
@@ -184,9 +222,18 @@ mod tests {
         ];
         let stanza = json!({"name": "s", "archive": [{"id": "15-1", "min": name(2, 5), "max": name(4, 12)}], "backup": backups,
             "db": [{"version": "15"}], "repo": []});
-        let history = History { timeline: 4, ancestors: vec![(1, Lsn(1)), (2, Lsn(8 * wal::SEGMENT_BYTES))] };
-        let series = serde_json::from_value::<Stanza>(stanza).unwrap().to_series(&history);
-        let labels: Vec<_> = series.backups.iter().map(|backup| backup.label.as_str()).collect();
+        let history = History {
+            timeline: 4,
+            ancestors: vec![(1, Lsn(1)), (2, Lsn(8 * wal::SEGMENT_BYTES))],
+        };
+        let series = serde_json::from_value::<Stanza>(stanza)
+            .unwrap()
+            .to_series(&history);
+        let labels: Vec<_> = series
+            .backups
+            .iter()
+            .map(|backup| backup.label.as_str())
+            .collect();
         assert_eq!(labels, ["on the parent timeline", "current"]);
     }
 }

@@ -104,31 +104,62 @@ impl Repository {
 
     async fn info(&self, stanza: Option<&str>) -> Result<Vec<Stanza>, PostgresError> {
         let output = self.run(stanza, &["info", "--output=json"]).await?;
-        serde_json::from_str(&output)
-            .map_err(|error| PostgresError::State(format!("cannot parse the output of pgBackRest: {error}")))
+        serde_json::from_str(&output).map_err(|error| {
+            PostgresError::State(format!("cannot parse the output of pgBackRest: {error}"))
+        })
     }
 
     /// Reads a timeline's history from the archive. `archive-get` would reject the series of another database.
-    pub(super) async fn history(&self, stanza: &Stanza, timeline: u32) -> Result<History, PostgresError> {
+    pub(super) async fn history(
+        &self,
+        stanza: &Stanza,
+        timeline: u32,
+    ) -> Result<History, PostgresError> {
         let (name, mut text) = (format!("{timeline:08X}.history"), String::new());
         if timeline > 1 {
             let path = format!("{}/{name}", stanza.archive_path());
-            text = self.run(None, &["repo-get", &path]).await.map_err(|error| {
-                PostgresError::State(format!("cannot read {name} from the archive: {}", error.chain()))
-            })?;
+            text = self
+                .run(None, &["repo-get", &path])
+                .await
+                .map_err(|error| {
+                    PostgresError::State(format!(
+                        "cannot read {name} from the archive: {}",
+                        error.chain()
+                    ))
+                })?;
         }
-        History::parse(timeline, &text).ok_or_else(|| PostgresError::State(format!("{name} is invalid")))
+        History::parse(timeline, &text)
+            .ok_or_else(|| PostgresError::State(format!("{name} is invalid")))
     }
 
     /// Sets an annotation of a backup. Fails while a backup is running.
-    pub(super) async fn annotate(&self, stanza: &str, label: &str, pair: &str) -> Result<(), PostgresError> {
-        let args = ["annotate", &format!("--set={label}"), &format!("--annotation={pair}")];
+    pub(super) async fn annotate(
+        &self,
+        stanza: &str,
+        label: &str,
+        pair: &str,
+    ) -> Result<(), PostgresError> {
+        let args = [
+            "annotate",
+            &format!("--set={label}"),
+            &format!("--annotation={pair}"),
+        ];
         self.run(Some(stanza), &args).await.map(drop)
     }
 
     /// Runs a short command.
-    pub(super) async fn run(&self, stanza: Option<&str>, args: &[&str]) -> Result<String, PostgresError> {
-        self.run_with(self.environment(stanza)?, args, SHORT_TIMEOUT, Priority::Serving).await
+    pub(super) async fn run(
+        &self,
+        stanza: Option<&str>,
+        args: &[&str],
+    ) -> Result<String, PostgresError> {
+        self.run_with(
+            self.environment(stanza)?,
+            args,
+            SHORT_TIMEOUT,
+            Priority::Serving,
+        )
+        .await
     }
 
     pub(super) async fn run_with(
@@ -147,9 +178,21 @@ impl Repository {
         if self.spec.s3.is_none() {
             self.ensure_directory().await?;
         }
-        let args = ["--no-config"].iter().chain(args).map(|&arg| arg.to_owned()).collect();
+        let args = ["--no-config"]
+            .iter()
+            .chain(args)
+            .map(|&arg| arg.to_owned())
+            .collect();
         let (marker, input) = (&self.replica.tool_marker(), String::new());
-        let invocation = Invocation { program: &program, args, env, input, timeout, marker, priority };
+        let invocation = Invocation {
+            program: &program,
+            args,
+            env,
+            input,
+            timeout,
+            marker,
+            priority,
+        };
         self.replica.settings.installation.run(invocation).await
     }
 
@@ -162,11 +205,16 @@ impl Repository {
         let (settings, conf) = (&self.replica.settings, &self.replica.files);
         let passphrase = settings.secret.backup_passphrase(&settings.unit);
         if passphrase.is_empty() {
-            return Err(PostgresError::Missing("the host's keyring lacks the backup passphrase".to_owned()));
+            return Err(PostgresError::Missing(
+                "the host's keyring lacks the backup passphrase".to_owned(),
+            ));
         }
         let path = self.spec.path.join(settings.unit.as_str());
         settings.installation.create_dir(&self.work_dir())?;
-        let mut env: Environment = OPTIONS.iter().map(|&(name, value)| (name, value.to_owned())).collect();
+        let mut env: Environment = OPTIONS
+            .iter()
+            .map(|&(name, value)| (name, value.to_owned()))
+            .collect();
         env.extend(stanza.map(|name| ("PGBACKREST_STANZA", name.to_owned())));
         env.extend([
             ("PGBACKREST_LOCK_PATH", display(&self.work_dir())),
@@ -174,15 +222,29 @@ impl Repository {
             ("PGBACKREST_PG1_PORT", settings.address.port().to_string()),
             ("PGBACKREST_REPO1_CIPHER_PASS", passphrase),
             ("PGBACKREST_REPO1_PATH", display(&path)),
-            ("PGBACKREST_REPO1_RETENTION_FULL", self.spec.schedule.retention.to_string()),
+            (
+                "PGBACKREST_REPO1_RETENTION_FULL",
+                self.spec.schedule.retention.to_string(),
+            ),
             ("PGBACKREST_SPOOL_PATH", display(&self.work_dir())),
             ("PGHOST", settings.address.ip().to_string()),
-            ("PGPASSWORD", settings.secret.password(&settings.unit, ROLE_REPLICATION)),
+            (
+                "PGPASSWORD",
+                settings.secret.password(&settings.unit, ROLE_REPLICATION),
+            ),
             ("PGSSLCERT", display(&conf.identity())),
             ("PGSSLKEY", display(&conf.identity())),
             ("PGSSLROOTCERT", display(&conf.ca_certificate())),
         ]);
-        env.extend(self.spec.s3.as_ref().map(s3_options).transpose()?.into_iter().flatten());
+        env.extend(
+            self.spec
+                .s3
+                .as_ref()
+                .map(s3_options)
+                .transpose()?
+                .into_iter()
+                .flatten(),
+        );
         Ok(env)
     }
 
@@ -190,7 +252,10 @@ impl Repository {
     async fn ensure_directory(&self) -> Result<(), PostgresError> {
         static THREADS: Semaphore = Semaphore::const_new(4);
         let (root, settings) = (self.spec.path.clone(), &self.replica.settings);
-        let (path, installation) = (root.join(settings.unit.as_str()), settings.installation.clone());
+        let (path, installation) = (
+            root.join(settings.unit.as_str()),
+            settings.installation.clone(),
+        );
         let ensure = async {
             let permit = THREADS.acquire().await;
             let work = move || {
@@ -199,13 +264,18 @@ impl Repository {
                     return Ok(());
                 }
                 // Creating the parent too would hide a file system that is not mounted.
-                root.read_dir().map_err(file_error("open the repository", &root))?;
+                root.read_dir()
+                    .map_err(file_error("open the repository", &root))?;
                 installation.check_reachable(&path)?;
                 installation.create_dir(&path)
             };
-            spawn_blocking(work).await.map_err(|error| PostgresError::State(error.to_string()))?
+            spawn_blocking(work)
+                .await
+                .map_err(|error| PostgresError::State(error.to_string()))?
         };
-        timeout(DIRECTORY_TIMEOUT, ensure).await.map_err(|_| PostgresError::Timeout("open the repository"))?
+        timeout(DIRECTORY_TIMEOUT, ensure)
+            .await
+            .map_err(|_| PostgresError::Timeout("open the repository"))?
     }
 }
 
@@ -214,7 +284,10 @@ fn s3_options(s3: &S3Storage) -> Result<Environment, PostgresError> {
     let bytes = std::fs::read(path).map_err(file_error("read", path))?;
     // The parser's message could quote a secret.
     let credentials: S3Credentials = serde_json::from_slice(&bytes).map_err(|_| {
-        PostgresError::Missing(format!("{} is not JSON with access_key and secret_key", path.display()))
+        PostgresError::Missing(format!(
+            "{} is not JSON with access_key and secret_key",
+            path.display()
+        ))
     })?;
     let mut env = Environment::from([
         ("PGBACKREST_REPO1_TYPE", "s3".to_owned()),
@@ -225,7 +298,11 @@ fn s3_options(s3: &S3Storage) -> Result<Environment, PostgresError> {
         ("PGBACKREST_REPO1_S3_REGION", s3.region.clone()),
         ("PGBACKREST_REPO1_S3_URI_STYLE", "path".to_owned()),
     ]);
-    env.extend(s3.ca_file.as_deref().map(|file| ("PGBACKREST_REPO1_STORAGE_CA_FILE", display(file))));
+    env.extend(
+        s3.ca_file
+            .as_deref()
+            .map(|file| ("PGBACKREST_REPO1_STORAGE_CA_FILE", display(file))),
+    );
     Ok(env)
 }
 

@@ -41,9 +41,16 @@ impl Repository {
         target: &RecoveryTarget,
     ) -> Result<DatabaseCopy, PostgresError> {
         let (owner, _running) = (&self.replica.settings, RUNNING.lock().await);
-        match list_copies(owner)?.into_iter().find(|copy| copy.name == name) {
+        match list_copies(owner)?
+            .into_iter()
+            .find(|copy| copy.name == name)
+        {
             Some(copy) if copy.operation.as_deref() == Some(operation) => return Ok(copy),
-            Some(_) => return Err(PostgresError::State(format!("a copy {name} exists already"))),
+            Some(_) => {
+                return Err(PostgresError::State(format!(
+                    "a copy {name} exists already"
+                )));
+            }
             None => delete_copy(owner, name).await?,
         }
         let series = self.series(series).await?;
@@ -59,10 +66,19 @@ impl Repository {
         let create = async {
             let mut server = CopyServer::new(owner, name).await?;
             let timeline = self
-                .recover(&server, &series.name, backup, target, series.archived.unwrap_or_default())
+                .recover(
+                    &server,
+                    &series.name,
+                    backup,
+                    target,
+                    series.archived.unwrap_or_default(),
+                )
                 .await?;
-            let (name, operation, backup) =
-                (name.to_owned(), Some(operation.to_owned()), Some(backup.label.clone()));
+            let (name, operation, backup) = (
+                name.to_owned(),
+                Some(operation.to_owned()),
+                Some(backup.label.clone()),
+            );
             let record = DatabaseCopy {
                 name,
                 operation,
@@ -100,10 +116,15 @@ impl Repository {
         archived: Position,
     ) -> Result<u32, PostgresError> {
         let copy = &server.replica;
-        let (staging, mut env) = (copy.create_staging_dir().await?, self.environment(Some(stanza))?);
+        let (staging, mut env) = (
+            copy.create_staging_dir().await?,
+            self.environment(Some(stanza))?,
+        );
         env.insert("PGBACKREST_PG1_PATH", display(&staging));
-        let (set, timeline) =
-            (format!("--set={}", backup.label), format!("--target-timeline={}", archived.timeline));
+        let (set, timeline) = (
+            format!("--set={}", backup.label),
+            format!("--target-timeline={}", archived.timeline),
+        );
         let time;
         let stop: &[&str] = match target {
             RecoveryTarget::Latest => &[],
@@ -113,13 +134,21 @@ impl Repository {
                 &["--type=time", &time, "--target-action=promote"]
             }
         };
-        let (args, priority) = ([&["restore", &set, &timeline], stop].concat(), Priority::Rebuild);
-        self.run_with(env.clone(), &args, LONG_TIMEOUT, priority).await?;
+        let (args, priority) = (
+            [&["restore", &set, &timeline], stop].concat(),
+            Priority::Rebuild,
+        );
+        self.run_with(env.clone(), &args, LONG_TIMEOUT, priority)
+            .await?;
 
         // Single-user mode exits when recovery has ended, and accepts no connection meanwhile.
         let buffers = format!(
             "shared_buffers={}MB",
-            self.replica.settings.tuning.shared_buffers_mb.min(BUFFERS_MB_MAX)
+            self.replica
+                .settings
+                .tuning
+                .shared_buffers_mb
+                .min(BUFFERS_MB_MAX)
         );
         let data = display(&staging);
         let args = [
@@ -134,9 +163,20 @@ impl Repository {
             &buffers,
             "postgres",
         ];
-        let (args, input, marker) = (args.map(str::to_owned).into(), String::new(), &copy.tool_marker());
-        let recovery =
-            Invocation { program: "postgres", args, env, input, timeout: LONG_TIMEOUT, marker, priority };
+        let (args, input, marker) = (
+            args.map(str::to_owned).into(),
+            String::new(),
+            &copy.tool_marker(),
+        );
+        let recovery = Invocation {
+            program: "postgres",
+            args,
+            env,
+            input,
+            timeout: LONG_TIMEOUT,
+            marker,
+            priority,
+        };
         copy.settings.installation.run(recovery).await?;
         // pgBackRest's recovery settings would be reported as configuration drift.
         let settings = staging.join("postgresql.auto.conf");
@@ -144,14 +184,21 @@ impl Repository {
         copy.install_staging_dir(staging).await?;
 
         let timeline = copy.control_data().await?.timeline();
-        let history =
-            wal::read_history(&copy.pg_wal(), timeline).map_err(file_error("read", &copy.pg_wal()))?;
-        let reached = history.ancestors.last().map(|(_, switchpoint)| *switchpoint).unwrap_or_default();
+        let history = wal::read_history(&copy.pg_wal(), timeline)
+            .map_err(file_error("read", &copy.pg_wal()))?;
+        let reached = history
+            .ancestors
+            .last()
+            .map(|(_, switchpoint)| *switchpoint)
+            .unwrap_or_default();
         // PostgreSQL takes an unreadable segment for the end of the archive.
         if *target == RecoveryTarget::Latest && reached.0 + SEGMENT_BYTES <= archived.flushed.0 {
             let end = archived.flushed;
-            let detail = format!("recovery stopped at {reached}, before the archive's end at {end}");
-            return Err(PostgresError::State(format!("{detail}: a WAL segment is damaged or missing")));
+            let detail =
+                format!("recovery stopped at {reached}, before the archive's end at {end}");
+            return Err(PostgresError::State(format!(
+                "{detail}: a WAL segment is damaged or missing"
+            )));
         }
         Ok(timeline)
     }
@@ -160,8 +207,10 @@ impl Repository {
 /// Fails unless the file system of `dir` has room for `bytes` besides the reserve.
 fn check_space(dir: &Path, bytes: u64) -> Result<(), PostgresError> {
     let disk = statvfs(dir).map_err(|errno| file_error("measure", dir)(errno.into()))?;
-    let (free, needed) =
-        ((disk.blocks_available() * disk.fragment_size()) >> 20, (bytes + RESERVE_BYTES) >> 20);
+    let (free, needed) = (
+        (disk.blocks_available() * disk.fragment_size()) >> 20,
+        (bytes + RESERVE_BYTES) >> 20,
+    );
     if free < needed {
         return Err(PostgresError::State(format!(
             "the restore needs {needed} MiB of disk space, but {free} MiB are free"

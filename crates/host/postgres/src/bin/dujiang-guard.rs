@@ -13,7 +13,9 @@ fn main() -> ExitCode {
     let result = match args.as_slice() {
         ["guard", "--spec", spec] => guard::run(Path::new(spec)).map(drop),
         ["exec-postgres", "--spec", spec, "--guard", pid] => {
-            let Ok(pid) = pid.parse() else { return ExitCode::from(2) };
+            let Ok(pid) = pid.parse() else {
+                return ExitCode::from(2);
+            };
             guard::exec(Path::new(spec), pid).map(|never| match never {})
         }
         _ => return ExitCode::from(2),
@@ -21,7 +23,10 @@ fn main() -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            let reason = error.source().map(|source| format!(": {source}")).unwrap_or_default();
+            let reason = error
+                .source()
+                .map(|source| format!(": {source}"))
+                .unwrap_or_default();
             eprintln!("{error}{reason}");
             ExitCode::FAILURE
         }

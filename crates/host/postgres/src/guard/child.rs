@@ -29,7 +29,9 @@ pub fn exec(spec: &Path, guard: i32) -> Result<Infallible, GuardError> {
     if getppid() != Pid::from_raw(guard) {
         return Err(GuardError::Orphaned);
     }
-    SigSet::empty().thread_set_mask().map_err(system("unblock signals"))?;
+    SigSet::empty()
+        .thread_set_mask()
+        .map_err(system("unblock signals"))?;
     // PostgreSQL must not starve the guard of CPU time.
     nice(Priority::Serving as i32).map_err(system("lower the priority"))?;
     let error = Command::new(&spec.program).args(&spec.args).exec();

@@ -24,7 +24,9 @@ pub struct Client {
 impl Client {
     /// A client for the guard with this token.
     pub fn new(token: impl Into<String>) -> Self {
-        Self { token: token.into() }
+        Self {
+            token: token.into(),
+        }
     }
 
     /// Extends the lease to `until_ms` on `CLOCK_BOOTTIME`.
@@ -43,7 +45,10 @@ impl Client {
     }
 
     async fn send(&self, command: Command) -> io::Result<Status> {
-        let is_urgent = matches!(command, Command::Stop(ShutdownMode::Immediate | ShutdownMode::Kill));
+        let is_urgent = matches!(
+            command,
+            Command::Stop(ShutdownMode::Immediate | ShutdownMode::Kill)
+        );
         let exchange = async {
             let mut stream = BufReader::with_capacity(LINE_BYTES_MAX, self.connect().await?);
             let mut line = serde_json::to_vec(&command)?;
@@ -55,9 +60,16 @@ impl Client {
             }
             serde_json::from_str(&response).map_err(io::Error::from)
         };
-        timeout(if is_urgent { STOP_TIMEOUT } else { RESPONSE_TIMEOUT }, exchange)
-            .await
-            .unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut)))
+        timeout(
+            if is_urgent {
+                STOP_TIMEOUT
+            } else {
+                RESPONSE_TIMEOUT
+            },
+            exchange,
+        )
+        .await
+        .unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut)))
     }
 
     async fn connect(&self) -> io::Result<UnixStream> {

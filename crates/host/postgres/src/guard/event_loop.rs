@@ -24,8 +24,8 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, Uid};
 
 use super::protocol::{
-    Command, Exit, GuardError, KILL_AFTER_MS, LEASE_MS_MAX, LINE_BYTES_MAX, Lease, ShutdownMode, Spec,
-    Status, address, system,
+    Command, Exit, GuardError, KILL_AFTER_MS, LEASE_MS_MAX, LINE_BYTES_MAX, Lease, ShutdownMode,
+    Spec, Status, address, system,
 };
 
 /// Concurrent connections; an agent uses one for each command in flight.
@@ -41,18 +41,28 @@ pub fn run(spec_path: &Path) -> Result<Exit, GuardError> {
     let spec = Spec::read(spec_path)?;
     // Signals are read from a signalfd, so terminal signals and broken pipes cannot terminate the guard.
     let mut mask = SigSet::empty();
-    for signal in [Signal::SIGHUP, Signal::SIGINT, Signal::SIGTERM, Signal::SIGPIPE, Signal::SIGCHLD] {
+    for signal in [
+        Signal::SIGHUP,
+        Signal::SIGINT,
+        Signal::SIGTERM,
+        Signal::SIGPIPE,
+        Signal::SIGCHLD,
+    ] {
         mask.add(signal);
     }
     mask.thread_block().map_err(system("block signals"))?;
     let signals = SignalFd::with_flags(&mask, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)
         .map_err(system("create the signalfd"))?;
     let _lock = lock(&spec.lock)?;
-    let listener =
-        address(&spec.token).and_then(|a| UnixListener::bind_addr(&a)).map_err(system("listen"))?;
+    let listener = address(&spec.token)
+        .and_then(|a| UnixListener::bind_addr(&a))
+        .map_err(system("listen"))?;
     listener.set_nonblocking(true).map_err(system("listen"))?;
-    let timer = TimerFd::new(ClockId::CLOCK_BOOTTIME, TimerFlags::TFD_CLOEXEC | TimerFlags::TFD_NONBLOCK)
-        .map_err(system("create the timerfd"))?;
+    let timer = TimerFd::new(
+        ClockId::CLOCK_BOOTTIME,
+        TimerFlags::TFD_CLOEXEC | TimerFlags::TFD_NONBLOCK,
+    )
+    .map_err(system("create the timerfd"))?;
     // Orphaned backends are reparented to the guard, which therefore sees the last one exit.
     set_child_subreaper(true).map_err(system("become a subreaper"))?;
 
@@ -72,7 +82,11 @@ pub fn run(spec_path: &Path) -> Result<Exit, GuardError> {
 }
 
 fn lock(path: &Path) -> Result<File, GuardError> {
-    let file = OpenOptions::new().write(true).create(true).truncate(false).open(path);
+    let file = OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .open(path);
     let file = file.map_err(system("open the lock file"))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
@@ -125,7 +139,11 @@ impl Guard {
                 PollFd::new(timer.as_fd(), PollFlags::POLLIN),
                 PollFd::new(listener.as_fd(), PollFlags::POLLIN),
             ];
-            fds.extend(connections.iter().map(|c| PollFd::new(c.stream.as_fd(), PollFlags::POLLIN)));
+            fds.extend(
+                connections
+                    .iter()
+                    .map(|c| PollFd::new(c.stream.as_fd(), PollFlags::POLLIN)),
+            );
             match poll(&mut fds, PollTimeout::NONE) {
                 Ok(_) | Err(Errno::EINTR) => {}
                 Err(error) => return Err(system("wait for events")(error)),
@@ -155,7 +173,11 @@ impl Guard {
 
     /// Sets the timer to the lease deadline or the kill time, whichever is earlier.
     fn arm(&self, timer: &TimerFd) -> nix::Result<()> {
-        let deadline = if self.lease_expired { None } else { self.until_ms };
+        let deadline = if self.lease_expired {
+            None
+        } else {
+            self.until_ms
+        };
         let next = [deadline, self.kill_at_ms].into_iter().flatten().min();
         match next {
             // An absolute time of zero would disarm it.
@@ -241,11 +263,18 @@ impl Guard {
         }
         let lease = match self.until_ms {
             _ if self.lease_expired => Lease::Expired,
-            Some(until) => Lease::Held { remaining_ms: until.saturating_sub(now_ms) },
+            Some(until) => Lease::Held {
+                remaining_ms: until.saturating_sub(now_ms),
+            },
             None => Lease::None,
         };
         let rejected = rejected.map(str::to_owned);
-        Status { postmaster: self.postmaster.as_raw(), running: !self.all_exited, lease, rejected }
+        Status {
+            postmaster: self.postmaster.as_raw(),
+            running: !self.all_exited,
+            lease,
+            rejected,
+        }
     }
 
     fn extend(&mut self, until_ms: u64, now_ms: u64) -> Result<(), &'static str> {
@@ -266,7 +295,12 @@ impl Guard {
 
     fn exit(&self, token: &str) -> Exit {
         let (status, signal) = self.postmaster_exit.unwrap_or_default();
-        Exit { token: token.to_owned(), status, signal, lease_expired: self.lease_expired }
+        Exit {
+            token: token.to_owned(),
+            status,
+            signal,
+            lease_expired: self.lease_expired,
+        }
     }
 }
 
@@ -281,7 +315,10 @@ fn accept(listener: &UnixListener, connections: &mut Vec<Connection>) {
             // The oldest connection is the most likely to be stale.
             connections.remove(0);
         }
-        connections.push(Connection { stream, buffer: Vec::new() });
+        connections.push(Connection {
+            stream,
+            buffer: Vec::new(),
+        });
     }
 }
 
@@ -300,9 +337,13 @@ impl Connection {
             Err(error) => return error.kind() == io::ErrorKind::WouldBlock,
         }
         while let Some(end) = self.buffer.iter().position(|byte| *byte == b'\n') {
-            let Ok(command) = serde_json::from_slice::<Command>(&self.buffer[..end]) else { return false };
+            let Ok(command) = serde_json::from_slice::<Command>(&self.buffer[..end]) else {
+                return false;
+            };
             self.buffer.drain(..=end);
-            let Ok(mut response) = serde_json::to_vec(&guard.execute(command)) else { return false };
+            let Ok(mut response) = serde_json::to_vec(&guard.execute(command)) else {
+                return false;
+            };
             response.push(b'\n');
             // A response always fits in the socket buffer unless the peer has stopped reading.
             if self.stream.write_all(&response).is_err() {

@@ -19,5 +19,6 @@ mod protocol;
 pub use child::exec;
 pub use event_loop::run;
 pub use protocol::{
-    Exit, GuardError, KILL_AFTER_MS, LEASE_MS_MAX, Lease, ShutdownMode, Spec, Status, UserIds, address,
+    Exit, GuardError, KILL_AFTER_MS, LEASE_MS_MAX, Lease, ShutdownMode, Spec, Status, UserIds,
+    address,
 };

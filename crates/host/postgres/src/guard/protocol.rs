@@ -35,7 +35,10 @@ pub struct Spec {
 impl Spec {
     /// Reads the file.
     pub fn read(path: &Path) -> Result<Self, GuardError> {
-        let invalid = |source| GuardError::Spec { path: path.to_owned(), source };
+        let invalid = |source| GuardError::Spec {
+            path: path.to_owned(),
+            source,
+        };
         dujiang_service::files::read_json(path)
             .map_err(invalid)?
             .ok_or_else(|| invalid(io::Error::from(io::ErrorKind::NotFound)))
@@ -166,5 +169,8 @@ pub enum GuardError {
 
 /// Shorthand for [`GuardError::System`].
 pub(super) fn system<E: Into<io::Error>>(operation: &'static str) -> impl FnOnce(E) -> GuardError {
-    move |source| GuardError::System { operation, source: source.into() }
+    move |source| GuardError::System {
+        operation,
+        source: source.into(),
+    }
 }

@@ -31,19 +31,28 @@ const APPLY_IS_BLOCKED: &str = "SELECT FROM pg_locks JOIN pg_stat_subscription U
 type Checksums = BTreeMap<u32, (u64, String)>;
 
 /// Fails unless both databases have the same objects, and the publisher publishes all of its tables.
-pub(super) async fn compare_schemas(publisher: &Session, subscriber: &Session) -> Result<(), PostgresError> {
+pub(super) async fn compare_schemas(
+    publisher: &Session,
+    subscriber: &Session,
+) -> Result<(), PostgresError> {
     let (expected, actual) = tokio::try_join!(objects(publisher, true), objects(subscriber, true))?;
     let mut found = differences(&expected, &actual);
     let sql = format!(
         "SELECT prrelid::regclass::text FROM pg_publication_rel JOIN pg_publication AS p ON p.oid = prpubid WHERE pubname = '{NAME}'"
     );
     let published: Vec<String> = publisher.column("list the published tables", &sql).await?;
-    let omitted = tables(publisher).await?.into_iter().filter(|table| !published.contains(table));
+    let omitted = tables(publisher)
+        .await?
+        .into_iter()
+        .filter(|table| !published.contains(table));
     found.extend(omitted.map(|table| format!("{table} is not published")));
     if found.is_empty() {
         return Ok(());
     }
-    Err(PostgresError::State(format!("the schemas differ: {}", join(found.iter().take(10)))))
+    Err(PostgresError::State(format!(
+        "the schemas differ: {}",
+        join(found.iter().take(10))
+    )))
 }
 
 async fn checksums(session: &Session, table: &str) -> Result<Checksums, PostgresError> {
@@ -54,8 +63,13 @@ async fn checksums(session: &Session, table: &str) -> Result<Checksums, Postgres
          ) AS hashes (hash) GROUP BY 1",
         BUCKETS - 1
     );
-    let rows = session.rows_within(SCAN_TIMEOUT, "compute a table's checksums", &sql).await?;
-    Ok(rows.iter().filter_map(|row| Some((field(row, 0)?, (field(row, 1)?, field(row, 2)?)))).collect())
+    let rows = session
+        .rows_within(SCAN_TIMEOUT, "compute a table's checksums", &sql)
+        .await?;
+    Ok(rows
+        .iter()
+        .filter_map(|row| Some((field(row, 0)?, (field(row, 1)?, field(row, 2)?))))
+        .collect())
 }
 
 impl Replica {
@@ -71,24 +85,42 @@ impl Replica {
         )?;
         let marking = self.connect_publisher(publisher).await?;
         for session in [&admin, &local, &remote] {
-            session.rows("configure the session", SESSION_SETTINGS).await?;
+            session
+                .rows("configure the session", SESSION_SETTINGS)
+                .await?;
         }
         let (all, mut rows) = (tables(&remote).await?, 0);
-        let mut unproven: BTreeMap<&str, BTreeSet<u32>> =
-            all.iter().map(|table| (table.as_str(), (0..BUCKETS).collect())).collect();
+        let mut unproven: BTreeMap<&str, BTreeSet<u32>> = all
+            .iter()
+            .map(|table| (table.as_str(), (0..BUCKETS).collect()))
+            .collect();
         for round in 0..ROUNDS_MAX {
-            self.wait_for_apply(&admin, &marker_sql(&write_marker(&marking).await?)).await?;
+            self.wait_for_apply(&admin, &marker_sql(&write_marker(&marking).await?))
+                .await?;
             // The lock stops the apply worker at the next marker.
-            admin.rows("lock the markers", "BEGIN; LOCK dujiang.markers IN SHARE MODE").await?;
-            tokio::try_join!(write_marker(&marking), remote.rows("take a snapshot", SNAPSHOT))?;
-            self.wait_for_apply(&self.new_session().await?, APPLY_IS_BLOCKED).await?;
+            admin
+                .rows(
+                    "lock the markers",
+                    "BEGIN; LOCK dujiang.markers IN SHARE MODE",
+                )
+                .await?;
+            tokio::try_join!(
+                write_marker(&marking),
+                remote.rows("take a snapshot", SNAPSHOT)
+            )?;
+            self.wait_for_apply(&self.new_session().await?, APPLY_IS_BLOCKED)
+                .await?;
             local.rows("take a snapshot", SNAPSHOT).await?;
             admin.rows("unlock the markers", "COMMIT").await?;
             for (table, buckets) in &mut unproven {
                 let (expected, actual) =
                     tokio::try_join!(checksums(&remote, table), checksums(&local, table))?;
                 buckets.retain(|bucket| expected.get(bucket) != actual.get(bucket));
-                rows += expected.values().filter(|_| round == 0).map(|(count, _)| count).sum::<u64>();
+                rows += expected
+                    .values()
+                    .filter(|_| round == 0)
+                    .map(|(count, _)| count)
+                    .sum::<u64>();
             }
             tokio::try_join!(
                 remote.rows("end the snapshot", "COMMIT"),
@@ -97,10 +129,19 @@ impl Replica {
             unproven.retain(|_, buckets| !buckets.is_empty());
             if unproven.is_empty() {
                 compare_schemas(&remote, &local).await?;
-                let analyze: String = all.iter().map(|table| ["ANALYZE ", table, ";"].concat()).collect();
-                return local.rows_within(SCAN_TIMEOUT, "gather statistics", &analyze).await.map(|_| rows);
+                let analyze: String = all
+                    .iter()
+                    .map(|table| ["ANALYZE ", table, ";"].concat())
+                    .collect();
+                return local
+                    .rows_within(SCAN_TIMEOUT, "gather statistics", &analyze)
+                    .await
+                    .map(|_| rows);
             }
         }
-        Err(PostgresError::State(format!("the rows of {} differ between the units", join(unproven.keys()))))
+        Err(PostgresError::State(format!(
+            "the rows of {} differ between the units",
+            join(unproven.keys())
+        )))
     }
 }

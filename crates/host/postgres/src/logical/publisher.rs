@@ -60,7 +60,9 @@ pub(super) async fn drop_slots(session: &Session) -> Result<(), PostgresError> {
 
 /// Removes the publication with its slots, and permits schema changes again.
 pub(super) async fn unpublish(session: &Session) -> Result<(), PostgresError> {
-    session.rows_within(SETUP_TIMEOUT, "drop the publication", DROP_PUBLICATION).await?;
+    session
+        .rows_within(SETUP_TIMEOUT, "drop the publication", DROP_PUBLICATION)
+        .await?;
     drop_slots(session).await
 }
 
@@ -77,13 +79,22 @@ impl Replica {
             "BEGIN; SET LOCAL lock_timeout = '30s'; {DROP_PUBLICATION}; {}",
             include_str!("ddl_lock.sql")
         );
-        session.rows_within(SETUP_TIMEOUT, "forbid schema changes", &lock).await?;
+        session
+            .rows_within(SETUP_TIMEOUT, "forbid schema changes", &lock)
+            .await?;
         check_replicable(&session).await?;
-        let tables = join(tables(&session).await?.into_iter().chain(["dujiang.markers".to_owned()]));
+        let tables = join(
+            tables(&session)
+                .await?
+                .into_iter()
+                .chain(["dujiang.markers".to_owned()]),
+        );
         let publish = format!(
             "CREATE PUBLICATION {NAME} FOR TABLE {tables} WITH (publish_via_partition_root = true); COMMIT"
         );
-        session.rows_within(SETUP_TIMEOUT, "publish the tables", &publish).await?;
+        session
+            .rows_within(SETUP_TIMEOUT, "publish the tables", &publish)
+            .await?;
         drop_slots(&session).await
     }
 }

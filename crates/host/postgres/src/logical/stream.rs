@@ -25,7 +25,9 @@ const ERRORS_MAX: u32 = 20;
 
 /// SQL: the application's rows of `pg_class`.
 pub(super) fn relations_sql() -> String {
-    format!("pg_class AS c JOIN pg_namespace ON pg_namespace.oid = relnamespace AND {IS_APPLICATION_SCHEMA}")
+    format!(
+        "pg_class AS c JOIN pg_namespace ON pg_namespace.oid = relnamespace AND {IS_APPLICATION_SCHEMA}"
+    )
 }
 
 /// The quoted names of the application's tables. A partitioned table stands for its partitions.
@@ -46,15 +48,32 @@ pub(super) async fn write_marker(publisher: &Session) -> Result<String, Postgres
 
 /// A query that returns a row if the database has the marker.
 pub(super) fn marker_sql(token: &str) -> String {
-    format!("SELECT FROM dujiang.markers WHERE token = {}", literal(token))
+    format!(
+        "SELECT FROM dujiang.markers WHERE token = {}",
+        literal(token)
+    )
 }
 
 impl Replica {
     /// Opens a maintenance session on the publisher.
-    pub(super) async fn connect_publisher(&self, publisher: &Publisher) -> Result<Session, PostgresError> {
-        let tls = Tls::new(&self.settings.identity, &publisher.dc).map_err(PostgresError::Identity)?;
-        let (password, database) = (&publisher.maintenance_password.0, self.settings.application.as_str());
-        Session::connect(&tls, publisher.address, ROLE_MAINTENANCE, password, database).await
+    pub(super) async fn connect_publisher(
+        &self,
+        publisher: &Publisher,
+    ) -> Result<Session, PostgresError> {
+        let tls =
+            Tls::new(&self.settings.identity, &publisher.dc).map_err(PostgresError::Identity)?;
+        let (password, database) = (
+            &publisher.maintenance_password.0,
+            self.settings.application.as_str(),
+        );
+        Session::connect(
+            &tls,
+            publisher.address,
+            ROLE_MAINTENANCE,
+            password,
+            database,
+        )
+        .await
     }
 
     /// Fails if the subscription is missing, disabled or keeps failing.
@@ -63,7 +82,10 @@ impl Replica {
             "SELECT FROM pg_subscription JOIN pg_stat_subscription_stats ON subid = oid
              WHERE pg_subscription.subname = '{NAME}' AND subenabled AND apply_error_count + sync_error_count < {ERRORS_MAX}"
         );
-        if session.exists("read the subscription's state", &sql).await? {
+        if session
+            .exists("read the subscription's state", &sql)
+            .await?
+        {
             return Ok(());
         }
         let unit = &self.settings.unit;
@@ -73,7 +95,11 @@ impl Replica {
     }
 
     /// Waits on the subscriber until `query` returns a row, for as long as replication works.
-    pub(super) async fn wait_for_apply(&self, session: &Session, query: &str) -> Result<(), PostgresError> {
+    pub(super) async fn wait_for_apply(
+        &self,
+        session: &Session,
+        query: &str,
+    ) -> Result<(), PostgresError> {
         let started = Instant::now();
         while !session.exists("watch the replication", query).await? {
             let pause = (started.elapsed() / 16).clamp(POLL_MIN, POLL_MAX);
@@ -88,6 +114,7 @@ impl Replica {
     /// Waits until everything that the publisher has committed so far is applied here.
     pub async fn catch_up_with(&self, publisher: &Publisher) -> Result<(), PostgresError> {
         let token = write_marker(&self.connect_publisher(publisher).await?).await?;
-        self.wait_for_apply(&self.new_session().await?, &marker_sql(&token)).await
+        self.wait_for_apply(&self.new_session().await?, &marker_sql(&token))
+            .await
     }
 }

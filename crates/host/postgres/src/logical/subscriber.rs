@@ -30,15 +30,22 @@ const PASSWORD_FILE: &str = "publisher.pgpass";
 const SCHEMA_TIMEOUT: Duration = Duration::from_secs(1800);
 
 async fn major_version(session: &Session) -> Result<u32, PostgresError> {
-    let row =
-        session.row("read the version", "SELECT current_setting('server_version_num')::int / 10000").await?;
+    let row = session
+        .row(
+            "read the version",
+            "SELECT current_setting('server_version_num')::int / 10000",
+        )
+        .await?;
     Ok(field(&row, 0).unwrap_or_default())
 }
 
 /// Removes from a dump the commands of psql, and a setting that older servers lack.
 fn executable_sql(dump: &str) -> String {
-    let is_psql_command =
-        |line: &&str| ["\\restrict ", "\\unrestrict "].iter().any(|prefix| line.starts_with(prefix));
+    let is_psql_command = |line: &&str| {
+        ["\\restrict ", "\\unrestrict "]
+            .iter()
+            .any(|prefix| line.starts_with(prefix))
+    };
     dump.split_inclusive('\n')
         .filter(|line| !is_psql_command(line) && *line != "SET transaction_timeout = 0;\n")
         .collect()
@@ -50,9 +57,15 @@ impl Replica {
     /// # Errors
     /// Before any change, if the fence is open or this server lacks one of the publisher's extensions.
     pub async fn copy_from_publisher(&self, publisher: &Publisher) -> Result<(), PostgresError> {
-        let (local, remote) = (self.new_session().await?, self.connect_publisher(publisher).await?);
+        let (local, remote) = (
+            self.new_session().await?,
+            self.connect_publisher(publisher).await?,
+        );
         if !local
-            .exists("read the fence's slots", "SELECT FROM dujiang.slots WHERE isempty(admitted)")
+            .exists(
+                "read the fence's slots",
+                "SELECT FROM dujiang.slots WHERE isempty(admitted)",
+            )
             .await?
         {
             return Err(PostgresError::State(
@@ -66,11 +79,22 @@ impl Replica {
             "DROP OWNED BY {app} CASCADE; GRANT ALL ON DATABASE {app} TO {app}; DELETE FROM dujiang.markers; {}",
             self.read_only_privileges_sql()
         );
-        local.rows_within(SCHEMA_TIMEOUT, "drop the old schema", &clear).await?;
+        local
+            .rows_within(SCHEMA_TIMEOUT, "drop the old schema", &clear)
+            .await?;
         let create = format!("SET ROLE {app}; {schema}");
-        self.maintenance_session().await?.rows_within(SCHEMA_TIMEOUT, "create the schema", &create).await?;
+        self.maintenance_session()
+            .await?
+            .rows_within(SCHEMA_TIMEOUT, "create the schema", &create)
+            .await?;
         self.subscribe(&local, publisher, true).await?;
-        local.rows("start the subscription", &format!("ALTER SUBSCRIPTION {NAME} ENABLE")).await.map(drop)
+        local
+            .rows(
+                "start the subscription",
+                &format!("ALTER SUBSCRIPTION {NAME} ENABLE"),
+            )
+            .await
+            .map(drop)
     }
 
     /// Dumps with the later of both major versions, because `pg_dump` cannot read a newer server.
@@ -80,31 +104,57 @@ impl Replica {
         local: &Session,
         remote: &Session,
     ) -> Result<String, PostgresError> {
-        let own = format!("JOIN pg_namespace ON pg_namespace.oid = extnamespace AND {IS_APPLICATION_SCHEMA}");
-        let extensions: Vec<String> =
-            remote.column("list the extensions", &format!("SELECT extname FROM pg_extension {own}")).await?;
-        let available: Vec<String> =
-            local.column("list the extensions", "SELECT name FROM pg_available_extensions").await?;
+        let own = format!(
+            "JOIN pg_namespace ON pg_namespace.oid = extnamespace AND {IS_APPLICATION_SCHEMA}"
+        );
+        let extensions: Vec<String> = remote
+            .column(
+                "list the extensions",
+                &format!("SELECT extname FROM pg_extension {own}"),
+            )
+            .await?;
+        let available: Vec<String> = local
+            .column(
+                "list the extensions",
+                "SELECT name FROM pg_available_extensions",
+            )
+            .await?;
         let missing = join(extensions.iter().filter(|name| !available.contains(name)));
         if !missing.is_empty() {
             return Err(PostgresError::Missing(format!(
                 "the extension {missing} is not installed for this version of PostgreSQL"
             )));
         }
-        let (major, mut installation) = (major_version(remote).await?, self.settings.installation.clone());
+        let (major, mut installation) = (
+            major_version(remote).await?,
+            self.settings.installation.clone(),
+        );
         if major > major_version(local).await? {
             let (version, alternatives) = (major.to_string(), installation.alternatives().await);
             installation = installation.select(&alternatives, Some(&version), self.files.dir())?;
         }
         let schemas = format!("SELECT nspname FROM pg_namespace WHERE {IS_APPLICATION_SCHEMA}");
         let schemas: Vec<String> = remote.column("list the schemas", &schemas).await?;
-        let mut args =
-            ["--schema-only", "--no-owner", "--no-publications", "--no-subscriptions", "--no-password"]
-                .map(str::to_owned)
-                .to_vec();
+        let mut args = [
+            "--schema-only",
+            "--no-owner",
+            "--no-publications",
+            "--no-subscriptions",
+            "--no-password",
+        ]
+        .map(str::to_owned)
+        .to_vec();
         args.push(format!("--dbname={}", self.publisher_conninfo(publisher)?));
-        args.extend(schemas.iter().map(|name| format!("--schema={}", identifier(name))));
-        args.extend(extensions.iter().map(|name| format!("--extension={}", identifier(name))));
+        args.extend(
+            schemas
+                .iter()
+                .map(|name| format!("--schema={}", identifier(name))),
+        );
+        args.extend(
+            extensions
+                .iter()
+                .map(|name| format!("--extension={}", identifier(name))),
+        );
         let (env, input, marker) = (BTreeMap::new(), String::new(), &self.tool_marker());
         let dump = Invocation {
             program: "pg_dump",
@@ -120,9 +170,17 @@ impl Replica {
 
     /// Writes the password file, and returns the connection string that refers to it.
     fn publisher_conninfo(&self, publisher: &Publisher) -> Result<String, PostgresError> {
-        let (file, password) = (self.files.dir().join(PASSWORD_FILE), &publisher.replication_password.0);
-        self.settings.installation.write_private(&file, &format!("*:*:*:{ROLE_REPLICATION}:{password}\n"))?;
-        let upstream = Upstream { dc: publisher.dc.clone(), address: publisher.address };
+        let (file, password) = (
+            self.files.dir().join(PASSWORD_FILE),
+            &publisher.replication_password.0,
+        );
+        self.settings
+            .installation
+            .write_private(&file, &format!("*:*:*:{ROLE_REPLICATION}:{password}\n"))?;
+        let upstream = Upstream {
+            dc: publisher.dc.clone(),
+            address: publisher.address,
+        };
         let common = conninfo(
             &self.files,
             &upstream,
@@ -131,7 +189,9 @@ impl Replica {
             Some(self.settings.application.as_str()),
         );
         // An apply worker responds to nothing while it waits for a lock or applies a large transaction.
-        Ok(format!("{common} tcp_user_timeout=0 options='-c wal_sender_timeout=30s'"))
+        Ok(format!(
+            "{common} tcp_user_timeout=0 options='-c wal_sender_timeout=30s'"
+        ))
     }
 
     /// Creates a disabled subscription and its slot.
@@ -151,19 +211,27 @@ impl Replica {
             "CREATE SUBSCRIPTION {NAME} CONNECTION {} PUBLICATION {NAME} WITH (enabled = false, copy_data = {copy_data}{options})",
             literal(&self.publisher_conninfo(publisher)?)
         );
-        session.rows_within(SETUP_TIMEOUT, "subscribe to the other unit", &create).await?;
+        session
+            .rows_within(SETUP_TIMEOUT, "subscribe to the other unit", &create)
+            .await?;
         // PostgreSQL 15 assigns a subscription only to a superuser. No other session sees the attribute.
         let assign = format!(
             "ALTER ROLE {ROLE_MAINTENANCE} SUPERUSER; ALTER SUBSCRIPTION {NAME} OWNER TO {ROLE_MAINTENANCE};
              ALTER ROLE {ROLE_MAINTENANCE} NOSUPERUSER"
         );
-        session.rows("assign the subscription", &assign).await.map(drop)
+        session
+            .rows("assign the subscription", &assign)
+            .await
+            .map(drop)
     }
 
     /// Drops the subscription without contacting the publisher, and gives the partitions that it created to the application.
     async fn unsubscribe(&self, session: &Session) -> Result<(), PostgresError> {
         if !session
-            .exists("find the subscription", &format!("SELECT FROM pg_subscription WHERE subname = '{NAME}'"))
+            .exists(
+                "find the subscription",
+                &format!("SELECT FROM pg_subscription WHERE subname = '{NAME}'"),
+            )
             .await?
         {
             return Ok(());
@@ -176,7 +244,9 @@ impl Replica {
              SELECT pg_replication_origin_drop(roname) FROM pg_replication_origin",
             identifier(self.settings.application.as_str())
         );
-        session.rows_within(SETUP_TIMEOUT, "drop the subscription", &drop).await?;
+        session
+            .rows_within(SETUP_TIMEOUT, "drop the subscription", &drop)
+            .await?;
         let file = self.files.dir().join(PASSWORD_FILE);
         files::remove_file(&file).map_err(file_error("remove", &file))
     }
@@ -192,7 +262,8 @@ impl Replica {
     pub async fn copy_progress(&self) -> Result<CopyProgress, PostgresError> {
         let session = self.new_session().await?;
         self.check_subscription(&session).await?;
-        let sql = "SELECT count(*) FILTER (WHERE srsubstate = 'r'), count(*) FROM pg_subscription_rel";
+        let sql =
+            "SELECT count(*) FILTER (WHERE srsubstate = 'r'), count(*) FROM pg_subscription_rel";
         let row = session.row("read the copy's progress", sql).await?;
         Ok(CopyProgress {
             ready: field(&row, 0).unwrap_or_default(),
@@ -210,7 +281,12 @@ impl Replica {
     /// Starts the replication that [`Self::prepare_reverse`] has prepared, and releases the WAL of the opposite one.
     pub async fn follow_publisher(&self) -> Result<(), PostgresError> {
         let session = self.new_session().await?;
-        session.rows("start the subscription", &format!("ALTER SUBSCRIPTION {NAME} ENABLE")).await?;
+        session
+            .rows(
+                "start the subscription",
+                &format!("ALTER SUBSCRIPTION {NAME} ENABLE"),
+            )
+            .await?;
         drop_slots(&session).await
     }
 
@@ -227,30 +303,51 @@ impl Replica {
             self.maintenance_session(),
             self.connect_publisher(publisher)
         )?;
-        if !admin.exists("find the cutover's marker", &marker_sql(token)).await? {
-            self.wait_for_apply(&admin, &marker_sql(&write_marker(&remote).await?)).await?;
+        if !admin
+            .exists("find the cutover's marker", &marker_sql(token))
+            .await?
+        {
+            self.wait_for_apply(&admin, &marker_sql(&write_marker(&remote).await?))
+                .await?;
             tokio::try_join!(compare_schemas(&remote, &local), self.unsubscribe(&admin))?;
-            local.rows("set the sequences", &format!("BEGIN; {}", sequences_sql(&remote).await?)).await?;
+            local
+                .rows(
+                    "set the sequences",
+                    &format!("BEGIN; {}", sequences_sql(&remote).await?),
+                )
+                .await?;
             if let Some((slots, hooks)) = split {
                 self.prepare_new_unit(&local, hooks, slots).await?;
             }
-            let finish = format!("INSERT INTO dujiang.markers VALUES ({}); COMMIT", literal(token));
+            let finish = format!(
+                "INSERT INTO dujiang.markers VALUES ({}); COMMIT",
+                literal(token)
+            );
             local.rows("record the cutover", &finish).await?;
         }
         admin
-            .commit_replicated("replicate the cutover", "UPDATE dujiang.probe SET written_at = now()")
+            .commit_replicated(
+                "replicate the cutover",
+                "UPDATE dujiang.probe SET written_at = now()",
+            )
             .await?;
         // The reverse replication must skip what this database has received.
         let skip = format!(
             "SELECT pg_replication_slot_advance(slot_name, pg_current_wal_flush_lsn()) FROM pg_replication_slots WHERE slot_name = '{NAME}'"
         );
-        admin.rows("advance the reverse replication's slot", &skip).await.map(drop)
+        admin
+            .rows("advance the reverse replication's slot", &skip)
+            .await
+            .map(drop)
     }
 }
 
 /// Statements that give another database the state of this one's sequences.
 async fn sequences_sql(session: &Session) -> Result<String, PostgresError> {
-    let list = format!("SELECT c.oid::regclass::text FROM {} WHERE relkind = 'S'", relations_sql());
+    let list = format!(
+        "SELECT c.oid::regclass::text FROM {} WHERE relkind = 'S'",
+        relations_sql()
+    );
     let names: Vec<String> = session.column("list the sequences", &list).await?;
     let read = |name: &String| {
         format!(
@@ -259,7 +356,10 @@ async fn sequences_sql(session: &Session) -> Result<String, PostgresError> {
         )
     };
     Ok(session
-        .column::<String>("read the sequences", &names.iter().map(read).collect::<String>())
+        .column::<String>(
+            "read the sequences",
+            &names.iter().map(read).collect::<String>(),
+        )
         .await?
         .concat())
 }

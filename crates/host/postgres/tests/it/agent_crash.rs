@@ -22,7 +22,10 @@ fn hanging_installation(dir: &Path, replaced: &str, then: &str) -> BTreeMap<&'st
     }
     fs::set_permissions(&marks, Permissions::from_mode(0o777)).unwrap();
     let real = Installation::find().unwrap();
-    for entry in fs::read_dir(files::parent(&real.path("postgres"))).unwrap().flatten() {
+    for entry in fs::read_dir(files::parent(&real.path("postgres")))
+        .unwrap()
+        .flatten()
+    {
         if entry.file_name() != replaced {
             symlink(entry.path(), bin.join(entry.file_name())).unwrap();
         }
@@ -47,13 +50,23 @@ async fn kill_when_hanging(dir: &Path, scenario: &Scenario, env: &BTreeMap<&str,
 
 /// Programs the killed agent has left running.
 fn orphaned_tools(node: &Node) -> Vec<i32> {
-    let marker = format!("DUJIANG_RECORD={}", node.replica.settings().dir.join("tool").display());
-    proc::pids().unwrap().into_iter().filter(|pid| proc::has_env(*pid, &marker)).collect()
+    let marker = format!(
+        "DUJIANG_RECORD={}",
+        node.replica.settings().dir.join("tool").display()
+    );
+    proc::pids()
+        .unwrap()
+        .into_iter()
+        .filter(|pid| proc::has_env(*pid, &marker))
+        .collect()
 }
 
 async fn rows(node: &Node) -> Vec<String> {
     let client = node.connect_as("dujiang").await.unwrap();
-    let rows = client.query("SELECT note FROM t ORDER BY note", &[]).await.unwrap();
+    let rows = client
+        .query("SELECT note FROM t ORDER BY note", &[])
+        .await
+        .unwrap();
     rows.iter().map(|row| row.get(0)).collect()
 }
 
@@ -63,18 +76,30 @@ async fn interrupted_clone_is_discarded() {
     let (a, _lease) = primary(dir.path(), "a", &set(0, &[])).await;
     a.replica.set_sync(&set(0, &[])).await.unwrap();
     let admin = a.connect_as("dujiang").await.unwrap();
-    admin.batch_execute("CREATE TABLE t (note text); INSERT INTO t VALUES ('whole')").await.unwrap();
+    admin
+        .batch_execute("CREATE TABLE t (note text); INSERT INTO t VALUES ('whole')")
+        .await
+        .unwrap();
     let b = Node::new(dir.path(), "b").await;
     let staging = b.data().with_extension("new");
     let then = format!("rm {}", staging.join("base/1/1259").display());
     let env = hanging_installation(dir.path(), "pg_basebackup", &then);
-    let scenario = Scenario::Clone { replica: ReplicaRef::new(&b, dir.path()), from: a.upstream() };
+    let scenario = Scenario::Clone {
+        replica: ReplicaRef::new(&b, dir.path()),
+        from: a.upstream(),
+    };
     kill_when_hanging(dir.path(), &scenario, &env).await;
     assert!(staging.join("PG_VERSION").exists() && !b.data().exists());
-    assert!(!orphaned_tools(&b).is_empty(), "the tool outlives the agent");
+    assert!(
+        !orphaned_tools(&b).is_empty(),
+        "the tool outlives the agent"
+    );
 
     let b = ReplicaRef::new(&b, dir.path()).open().await;
-    wait_for("the exit of orphaned tools", || orphaned_tools(&b).is_empty()).await;
+    wait_for("the exit of orphaned tools", || {
+        orphaned_tools(&b).is_empty()
+    })
+    .await;
     assert_eq!(b.replica.data(), Data::Absent);
     b.replica.copy_from(&a.upstream()).await.unwrap();
     assert_eq!(b.replica.data(), Data::Present);
@@ -99,37 +124,67 @@ async fn interrupted_rewind_marks_data_broken() {
     let (a, a_lease) = primary(dir.path(), "a", &set(0, &[])).await;
     a.replica.set_sync(&set(0, &[])).await.unwrap();
     let admin = a.connect_as("dujiang").await.unwrap();
-    admin.batch_execute("CREATE TABLE t (note text); INSERT INTO t VALUES ('common')").await.unwrap();
+    admin
+        .batch_execute("CREATE TABLE t (note text); INSERT INTO t VALUES ('common')")
+        .await
+        .unwrap();
     let b = Node::standby(dir.path(), "b", &a).await;
     b.wait_for_replay(a.position().await.flushed).await;
     b.replica.detach().await.unwrap();
-    admin.batch_execute("INSERT INTO t VALUES ('only a')").await.unwrap();
+    admin
+        .batch_execute("INSERT INTO t VALUES ('only a')")
+        .await
+        .unwrap();
     drop(a_lease);
     a.replica.stop_now().await.unwrap();
     let _lease = promote(&b, 2, &set(0, &[]), TTL_LONG_MS).await;
     b.replica.set_sync(&set(0, &[])).await.unwrap();
     let admin = b.connect_as("dujiang").await.unwrap();
-    admin.batch_execute("INSERT INTO t VALUES ('only b')").await.unwrap();
+    admin
+        .batch_execute("INSERT INTO t VALUES ('only b')")
+        .await
+        .unwrap();
 
     // Simulates a torn catalog page.
-    let then = format!("dd if=/dev/zero of={}/base/1/1259 bs=4096 count=1 conv=notrunc", a.data().display());
+    let then = format!(
+        "dd if=/dev/zero of={}/base/1/1259 bs=4096 count=1 conv=notrunc",
+        a.data().display()
+    );
     let env = hanging_installation(dir.path(), "pg_rewind", &then);
-    let scenario = Scenario::Rewind { replica: ReplicaRef::new(&a, dir.path()), from: b.upstream() };
+    let scenario = Scenario::Rewind {
+        replica: ReplicaRef::new(&a, dir.path()),
+        from: b.upstream(),
+    };
     kill_when_hanging(dir.path(), &scenario, &env).await;
-    assert!(!orphaned_tools(&a).is_empty(), "the tool outlives the agent");
+    assert!(
+        !orphaned_tools(&a).is_empty(),
+        "the tool outlives the agent"
+    );
 
     let a = ReplicaRef::new(&a, dir.path()).open().await;
-    wait_for("the exit of orphaned tools", || orphaned_tools(&a).is_empty()).await;
-    assert_eq!(a.replica.data(), Data::Broken, "neither the old database nor the new one");
+    wait_for("the exit of orphaned tools", || {
+        orphaned_tools(&a).is_empty()
+    })
+    .await;
+    assert_eq!(
+        a.replica.data(),
+        Data::Broken,
+        "neither the old database nor the new one"
+    );
     a.replica.copy_from(&b.upstream()).await.unwrap();
-    assert_eq!((a.replica.data(), a.replica.state().primary_epoch), (Data::Present, None));
+    assert_eq!(
+        (a.replica.data(), a.replica.state().primary_epoch),
+        (Data::Present, None)
+    );
     a.replica.start().await.unwrap();
     a.follow(&b).await;
     a.wait_for_replay(b.position().await.flushed).await;
     assert_eq!(rows(&a).await, ["common", "only b"]);
     // The diverged WAL was archived before the rewind started.
-    let archive: Vec<_> =
-        fs::read_dir(a.replica.settings().dir.join("diverged-wal")).unwrap().flatten().collect();
+    let archive: Vec<_> = fs::read_dir(a.replica.settings().dir.join("diverged-wal"))
+        .unwrap()
+        .flatten()
+        .collect();
     assert_eq!(archive.len(), 1);
     assert!(archive[0].path().join("metadata.json").exists());
 }

@@ -26,16 +26,32 @@ async fn pair(dir: &Path) -> (Node, Node, Renewal) {
 }
 
 async fn execute(node: &Node, sql: &str) {
-    node.connect_as("dujiang").await.unwrap().batch_execute(sql).await.unwrap();
+    node.connect_as("dujiang")
+        .await
+        .unwrap()
+        .batch_execute(sql)
+        .await
+        .unwrap();
 }
 
 async fn file_of(node: &Node, relation: &str) -> String {
     let sql = format!("SELECT pg_relation_filepath('{relation}')");
-    node.connect_as("dujiang").await.unwrap().query_one(&sql, &[]).await.unwrap().get(0)
+    node.connect_as("dujiang")
+        .await
+        .unwrap()
+        .query_one(&sql, &[])
+        .await
+        .unwrap()
+        .get(0)
 }
 
 fn overwrite(path: &Path, offset: u64) {
-    fs::File::options().write(true).open(path).unwrap().write_all_at(&[0x55; 32], offset).unwrap();
+    fs::File::options()
+        .write(true)
+        .open(path)
+        .unwrap()
+        .write_all_at(&[0x55; 32], offset)
+        .unwrap();
 }
 
 /// Inspects and restarts the replica as the agent does, until its health satisfies `condition`.
@@ -52,7 +68,10 @@ async fn wait_for_health(
         if condition(&health) {
             return health;
         }
-        assert!(Instant::now() < deadline, "{what}: {process:?} {health:?} {started:?}");
+        assert!(
+            Instant::now() < deadline,
+            "{what}: {process:?} {health:?} {started:?}"
+        );
         if matches!(process, Process::Stopped { .. }) {
             started = node.replica.start().await;
         }
@@ -61,12 +80,18 @@ async fn wait_for_health(
 }
 
 async fn detect_and_rebuild(a: &Node, b: &Node, expected: &str) {
-    let cause = wait_for_health(b, expected, |health| health.damage.is_some()).await.damage.unwrap();
+    let cause = wait_for_health(b, expected, |health| health.damage.is_some())
+        .await
+        .damage
+        .unwrap();
     assert!(cause.contains(expected), "{expected}: {cause}");
     fs::write(b.data().join("marker"), &cause).unwrap();
     b.replica.rebuild(&a.upstream(), None).await.unwrap();
     let quarantine = b.replica.health().quarantine.unwrap();
-    assert_eq!(fs::read_to_string(Path::new(&quarantine.path).join("marker")).unwrap(), quarantine.cause);
+    assert_eq!(
+        fs::read_to_string(Path::new(&quarantine.path).join("marker")).unwrap(),
+        quarantine.cause
+    );
     b.replica.start().await.unwrap();
     b.follow(a).await;
     execute(b, "SELECT * FROM public.t").await;
@@ -89,13 +114,25 @@ async fn rebuilds_after_file_damage() {
     ] {
         b.replica.stop_gracefully(TIMEOUT).await.unwrap();
         let path = b.data().join(name);
-        content.map_or_else(|| fs::remove_file(&path), |content| fs::write(&path, content)).unwrap();
+        content
+            .map_or_else(
+                || fs::remove_file(&path),
+                |content| fs::write(&path, content),
+            )
+            .unwrap();
         b.replica = Replica::open(b.replica.settings().clone()).await.unwrap();
         detect_and_rebuild(&a, &b, expected).await;
     }
-    overwrite(&b.data().join(file_of(&a, "information_schema.sql_parts").await), 4096);
+    overwrite(
+        &b.data()
+            .join(file_of(&a, "information_schema.sql_parts").await),
+        4096,
+    );
     let client = b.connect_as("dujiang").await.unwrap();
-    client.batch_execute("TABLE information_schema.sql_parts").await.unwrap_err();
+    client
+        .batch_execute("TABLE information_schema.sql_parts")
+        .await
+        .unwrap_err();
     detect_and_rebuild(&a, &b, "checksum failures").await;
 }
 
@@ -104,7 +141,10 @@ async fn detects_damaged_wal() {
     let dir = temp_dir();
     let (a, mut b, _lease) = Box::pin(pair(dir.path())).await;
     // A graceful stop advances the minimum recovery point past the damaged record; a crash does not.
-    for (graceful, expected) in [(false, "was flushed up to"), (true, "consistent recovery point")] {
+    for (graceful, expected) in [
+        (false, "was flushed up to"),
+        (true, "consistent recovery point"),
+    ] {
         execute(&a, "INSERT INTO public.t VALUES (2)").await;
         let record = a.position().await.flushed;
         if !graceful {
@@ -121,7 +161,10 @@ async fn detects_damaged_wal() {
             b.replica.stop_gracefully(TIMEOUT).await.unwrap();
         }
         b.replica.stop_now().await.unwrap();
-        let segment = b.data().join(format!("pg_wal/00000002{:016X}", record.0 / wal::SEGMENT_BYTES));
+        let segment = b.data().join(format!(
+            "pg_wal/00000002{:016X}",
+            record.0 / wal::SEGMENT_BYTES
+        ));
         overwrite(&segment, record.0 % wal::SEGMENT_BYTES);
         b.replica = Replica::open(b.replica.settings().clone()).await.unwrap();
         detect_and_rebuild(&a, &b, expected).await;
@@ -132,10 +175,28 @@ async fn detects_damaged_wal() {
 async fn port_conflict_and_failed_copy_keep_data() {
     let dir = temp_dir();
     let (a, b, _lease) = Box::pin(pair(dir.path())).await;
-    overwrite(&a.data().join(file_of(&a, "information_schema.sql_parts").await), 4096);
-    b.replica.rebuild(&a.upstream(), Some(Timestamp::now())).await.unwrap_err();
-    assert!(b.replica.health().last_request.unwrap().error.unwrap().contains("checksum"));
-    assert_eq!((b.replica.data(), b.replica.health().quarantine), (Data::Present, None));
+    overwrite(
+        &a.data()
+            .join(file_of(&a, "information_schema.sql_parts").await),
+        4096,
+    );
+    b.replica
+        .rebuild(&a.upstream(), Some(Timestamp::now()))
+        .await
+        .unwrap_err();
+    assert!(
+        b.replica
+            .health()
+            .last_request
+            .unwrap()
+            .error
+            .unwrap()
+            .contains("checksum")
+    );
+    assert_eq!(
+        (b.replica.data(), b.replica.health().quarantine),
+        (Data::Present, None)
+    );
     a.connect_as("dujiang")
         .await
         .unwrap()
@@ -150,7 +211,11 @@ async fn port_conflict_and_failed_copy_keep_data() {
         b.replica.inspect().await.unwrap();
     }
     drop(taken);
-    for name in ["postgresql.auto.conf", "../conf/postgresql.conf", "../conf/pg_hba.conf"] {
+    for name in [
+        "postgresql.auto.conf",
+        "../conf/postgresql.conf",
+        "../conf/pg_hba.conf",
+    ] {
         fs::write(b.data().join(name), "' garbage").unwrap();
     }
     b.replica.start().await.unwrap();
@@ -164,14 +229,24 @@ async fn measures_and_resumes_paused_replay() {
     let (a, b, _lease) = Box::pin(pair(dir.path())).await;
     for (sql, mode) in [
         ("SELECT pg_wal_replay_pause()", ReplayMode::Paused),
-        ("ALTER SYSTEM SET recovery_min_apply_delay = '1h'", ReplayMode::Delayed),
+        (
+            "ALTER SYSTEM SET recovery_min_apply_delay = '1h'",
+            ReplayMode::Delayed,
+        ),
     ] {
         execute(&b, sql).await;
         execute(&b, "SELECT pg_reload_conf()").await;
-        wait_for_health(&b, sql, |health| health.replay.is_some_and(|replay| replay.mode == mode)).await;
+        wait_for_health(&b, sql, |health| {
+            health.replay.is_some_and(|replay| replay.mode == mode)
+        })
+        .await;
         execute(&a, "INSERT INTO public.t VALUES (2)").await;
-        wait_for_health(&b, "lag", |health| health.replay.is_some_and(|r| r.lag_bytes > 0 && r.lag_ms > 0))
-            .await;
+        wait_for_health(&b, "lag", |health| {
+            health
+                .replay
+                .is_some_and(|r| r.lag_bytes > 0 && r.lag_ms > 0)
+        })
+        .await;
         b.replica.resume_replay().await.unwrap();
         b.wait_for_replay(a.position().await.flushed).await;
     }

@@ -25,26 +25,45 @@ async fn pair(dir: &Path) -> Pair {
     let b = Node::standby(dir, "b", &a).await;
     a.replica.set_sync(&set(1, &["b"])).await.unwrap();
     a.replica.open_admission().await.unwrap();
-    let (admin, app) = (a.connect_as("dujiang").await.unwrap(), a.connect().await.unwrap());
+    let (admin, app) = (
+        a.connect_as("dujiang").await.unwrap(),
+        a.connect().await.unwrap(),
+    );
     run(&app, &["CREATE TABLE t (n bigint)"]).await;
     assert_eq!(enforce(&a).await, "");
-    Pair { a, b, admin, app, _lease: lease }
+    Pair {
+        a,
+        b,
+        admin,
+        app,
+        _lease: lease,
+    }
 }
 
 pub(crate) async fn run(client: &Client, statements: &[&str]) {
     for sql in statements {
-        client.batch_execute(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
+        client
+            .batch_execute(sql)
+            .await
+            .unwrap_or_else(|error| panic!("{sql}: {error:?}"));
     }
 }
 
 pub(crate) async fn sqlstate(client: &Client, sql: &str) -> Result<(), String> {
-    client.batch_execute(sql).await.map_err(|error| error.code().unwrap().code().to_owned())
+    client
+        .batch_execute(sql)
+        .await
+        .map_err(|error| error.code().unwrap().code().to_owned())
 }
 
 /// Writes as the SDK does, with `extra` inside the transaction.
 async fn write(client: &Client, extra: &str) -> Result<(), String> {
     let result = async {
-        sqlstate(client, &format!("BEGIN; INSERT INTO public.t VALUES (1); {extra}")).await?;
+        sqlstate(
+            client,
+            &format!("BEGIN; INSERT INTO public.t VALUES (1); {extra}"),
+        )
+        .await?;
         sqlstate(client, "SELECT dujiang.before_commit(); COMMIT").await?;
         sqlstate(client, "SELECT dujiang.after_commit()").await
     };
@@ -55,7 +74,12 @@ async fn write(client: &Client, extra: &str) -> Result<(), String> {
 
 pub(crate) async fn wait_until(client: &Client, condition: &str) {
     let deadline = Instant::now() + TIMEOUT;
-    while !client.query_one(&format!("SELECT {condition}"), &[]).await.unwrap().get::<_, bool>(0) {
+    while !client
+        .query_one(&format!("SELECT {condition}"), &[])
+        .await
+        .unwrap()
+        .get::<_, bool>(0)
+    {
         assert!(Instant::now() < deadline, "timed out: {condition}");
         sleep(Duration::from_millis(5)).await;
     }
@@ -64,7 +88,11 @@ pub(crate) async fn wait_until(client: &Client, condition: &str) {
 /// Runs the check and returns all drift so far as `setting:count`.
 async fn enforce(node: &Node) -> String {
     node.replica.enforce_configuration().await.unwrap();
-    let drift = node.replica.drift().into_iter().map(|drift| format!("{}:{}", drift.setting, drift.count));
+    let drift = node
+        .replica
+        .drift()
+        .into_iter()
+        .map(|drift| format!("{}:{}", drift.setting, drift.count));
     drift.collect::<Vec<_>>().join(" ")
 }
 
@@ -74,15 +102,30 @@ const CLEAR_SYNC: &str = "ALTER SYSTEM SET synchronous_standby_names = ''";
 #[tokio::test]
 async fn sync_set_override_blocks_acknowledgements() {
     let dir = temp_dir();
-    let Pair { a, b, admin, app, .. } = &Box::pin(pair(dir.path())).await;
+    let Pair {
+        a, b, admin, app, ..
+    } = &Box::pin(pair(dir.path())).await;
     assert_eq!(write(app, "").await, Ok(()));
-    assert_eq!(write(app, "SET LOCAL synchronous_commit = off").await.unwrap_err(), "DJ002");
+    assert_eq!(
+        write(app, "SET LOCAL synchronous_commit = off")
+            .await
+            .unwrap_err(),
+        "DJ002"
+    );
     b.replica.detach().await.unwrap();
     let (released, ()) = tokio::join!(write(app, ""), async {
-        wait_until(admin, "EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep')").await;
+        wait_until(
+            admin,
+            "EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep')",
+        )
+        .await;
         run(admin, &[CLEAR_SYNC, RELOAD]).await;
     });
-    assert_eq!(released.unwrap_err(), "DJ004", "the override released a waiting commit");
+    assert_eq!(
+        released.unwrap_err(),
+        "DJ004",
+        "the override released a waiting commit"
+    );
     assert_eq!(write(app, "").await.unwrap_err(), "DJ003");
 
     assert_eq!(enforce(a).await, "synchronous_standby_names:1");
@@ -95,7 +138,8 @@ async fn sync_set_override_blocks_acknowledgements() {
 
     // An override that is loaded and then removed from its file.
     run(admin, &[CLEAR_SYNC, RELOAD]).await;
-    a.wait_for("drift", |_| a.replica.unverified().is_some()).await;
+    a.wait_for("drift", |_| a.replica.unverified().is_some())
+        .await;
     run(admin, &["ALTER SYSTEM RESET ALL"]).await;
     assert_eq!(enforce(a).await, "synchronous_standby_names:2");
     wait_until(app, "current_setting('synchronous_standby_names') <> ''").await;
@@ -105,7 +149,15 @@ async fn sync_set_override_blocks_acknowledgements() {
 async fn sync_set_change_is_not_drift() {
     let dir = temp_dir();
     let Pair { a, app, .. } = &Box::pin(pair(dir.path())).await;
-    for expected in [set(1, &["b", "c"]), set(1, &["b"]), set(0, &[]), set(1, &["b"])].iter().cycle().take(12)
+    for expected in [
+        set(1, &["b", "c"]),
+        set(1, &["b"]),
+        set(0, &[]),
+        set(1, &["b"]),
+    ]
+    .iter()
+    .cycle()
+    .take(12)
     {
         let (changed, drift, ()) = tokio::join!(a.replica.set_sync(expected), enforce(a), async {
             for _ in 0..10 {
@@ -124,18 +176,32 @@ async fn restores_standby_configuration() {
     let admin = &b.connect_as("dujiang").await.unwrap();
     let conf = b.replica.settings().dir.join("conf");
     let main = fs::read_to_string(conf.join("postgresql.conf")).unwrap();
-    fs::write(conf.join("postgresql.conf"), format!("{main}full_page_writes = off\n")).unwrap();
+    fs::write(
+        conf.join("postgresql.conf"),
+        format!("{main}full_page_writes = off\n"),
+    )
+    .unwrap();
     fs::write(conf.join("pg_hba.conf"), "host all all all reject\n").unwrap();
     for setting in ["fsync = off", "primary_conninfo = ''", "work_mem = '7MB'"] {
         run(admin, &[&format!("ALTER SYSTEM SET {setting}")]).await;
     }
     run(admin, &[RELOAD]).await;
     wait_until(admin, "current_setting('primary_conninfo') = ''").await;
-    wait_until(admin, "current_setting('fsync')::bool AND current_setting('full_page_writes')::bool").await;
+    wait_until(
+        admin,
+        "current_setting('fsync')::bool AND current_setting('full_page_writes')::bool",
+    )
+    .await;
     assert!(b.connect_as("dujiang").await.is_err());
-    assert_eq!(enforce(b).await, "fsync:1 full_page_writes:1 pg_hba.conf:1 primary_conninfo:1");
-    wait_until(admin, "current_setting('primary_conninfo') <> '' AND current_setting('work_mem') = '7MB'")
-        .await;
+    assert_eq!(
+        enforce(b).await,
+        "fsync:1 full_page_writes:1 pg_hba.conf:1 primary_conninfo:1"
+    );
+    wait_until(
+        admin,
+        "current_setting('primary_conninfo') <> '' AND current_setting('work_mem') = '7MB'",
+    )
+    .await;
     b.connect_as("dujiang").await.unwrap();
     assert_eq!(b.replica.unverified(), None);
 }
@@ -157,7 +223,10 @@ async fn restores_altered_fence() {
         for _ in 0..2 {
             assert_eq!(enforce(a).await, format!("fence:{count}"), "{change}");
         }
-        assert_eq!(write(app, "SELECT dujiang.enter(2)").await.unwrap_err(), "DJ001");
+        assert_eq!(
+            write(app, "SELECT dujiang.enter(2)").await.unwrap_err(),
+            "DJ001"
+        );
         assert_eq!(write(app, "SELECT dujiang.enter(1)").await, Ok(()));
     }
 }
@@ -165,7 +234,9 @@ async fn restores_altered_fence() {
 #[tokio::test]
 async fn promotion_ignores_role_and_database_defaults() {
     let dir = temp_dir();
-    let Pair { a, b, admin, app, .. } = &Box::pin(pair(dir.path())).await;
+    let Pair {
+        a, b, admin, app, ..
+    } = &Box::pin(pair(dir.path())).await;
     for sql in [
         "ALTER DATABASE app SET default_transaction_read_only = on",
         "ALTER ROLE app CONNECTION LIMIT -1",
@@ -211,7 +282,14 @@ async fn promotion_ignores_role_and_database_defaults() {
         );
     }
     let authenticated = b.connect().await.unwrap_err();
-    assert!(authenticated.as_db_error().unwrap().message().contains("plugins/missing"), "{authenticated:?}");
+    assert!(
+        authenticated
+            .as_db_error()
+            .unwrap()
+            .message()
+            .contains("plugins/missing"),
+        "{authenticated:?}"
+    );
 }
 
 #[tokio::test]
@@ -221,7 +299,10 @@ async fn restores_revoked_access() {
     assert_eq!(enforce(a).await, "");
     run(admin, &["ALTER ROLE dujiang PASSWORD 'other'"]).await;
     assert_eq!(enforce(a).await, "role dujiang:1");
-    for sql in ["ALTER DATABASE app CONNECTION LIMIT 0", "REVOKE CONNECT ON DATABASE app FROM app"] {
+    for sql in [
+        "ALTER DATABASE app CONNECTION LIMIT 0",
+        "REVOKE CONNECT ON DATABASE app FROM app",
+    ] {
         run(admin, &[sql]).await;
         a.connect().await.unwrap_err();
         assert!(enforce(a).await.contains("database app"));
@@ -233,29 +314,51 @@ async fn restores_revoked_access() {
 #[tokio::test]
 async fn survives_lock_and_connection_exhaustion() {
     let dir = temp_dir();
-    let Pair { a, b, admin, app, .. } = &Box::pin(pair(dir.path())).await;
+    let Pair {
+        a, b, admin, app, ..
+    } = &Box::pin(pair(dir.path())).await;
     let attacker = a.connect().await.unwrap();
     run(app, &["BEGIN; SELECT dujiang.enter(1)"]).await;
-    let (queued, ()) =
-        tokio::join!(sqlstate(&attacker, "CREATE RULE r AS ON INSERT TO dujiang.fence DO NOTHING"), async {
+    let (queued, ()) = tokio::join!(
+        sqlstate(
+            &attacker,
+            "CREATE RULE r AS ON INSERT TO dujiang.fence DO NOTHING"
+        ),
+        async {
             wait_until(admin, "EXISTS (SELECT FROM pg_locks WHERE NOT granted)").await;
             enforce(a).await;
-        });
+        }
+    );
     assert_eq!(queued.unwrap_err(), "57P01");
-    run(app, &["COMMIT", "GRANT ALL ON dujiang.fence TO app", "GRANT ALL ON FUNCTION dujiang.enter TO app"])
-        .await;
+    run(
+        app,
+        &[
+            "COMMIT",
+            "GRANT ALL ON dujiang.fence TO app",
+            "GRANT ALL ON FUNCTION dujiang.enter TO app",
+        ],
+    )
+    .await;
     assert_eq!(enforce(a).await, "");
 
     // This session exceeds its share of the lock table too, but is not what fills it.
     let bystander = a.connect().await.unwrap();
-    run(&bystander, &["SELECT count(pg_advisory_lock(-n)) FROM generate_series(1, 500) AS n"]).await;
+    run(
+        &bystander,
+        &["SELECT count(pg_advisory_lock(-n)) FROM generate_series(1, 500) AS n"],
+    )
+    .await;
     let exhaust = "SELECT count(pg_advisory_lock(n)) FROM generate_series(1, 1000000) AS n";
     assert_eq!(sqlstate(app, exhaust).await.unwrap_err(), "53200");
     // The rest of this check may run before the terminated session has released its locks.
     drop(a.replica.enforce_configuration().await);
     crate::support::wait_for("the exit of the session", || app.is_closed()).await;
     run(&bystander, &["SELECT pg_advisory_unlock_all()"]).await;
-    wait_until(admin, "NOT EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory')").await;
+    wait_until(
+        admin,
+        "NOT EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory')",
+    )
+    .await;
 
     let mut clients = Vec::new();
     let rejected = loop {

@@ -17,7 +17,9 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_postgres::Client;
 
 use crate::fake_agent::ReplicaRef;
-use crate::fixtures::{self, GuardHandle, TTL_LONG_MS, TTL_MS, node, node_with, primary, promote, send};
+use crate::fixtures::{
+    self, GuardHandle, TTL_LONG_MS, TTL_MS, node, node_with, primary, promote, send,
+};
 use crate::support::{Node, TIMEOUT, set, settings, temp_dir, terminate_sessions, wait_for};
 
 async fn number(client: &Client, sql: &str) -> i64 {
@@ -30,7 +32,12 @@ async fn pair(dir: &Path) -> (Node, Node, fixtures::Renewal) {
     let b = Node::standby(dir, "b", &a).await;
     a.replica.set_sync(&set(1, &["b"])).await.unwrap();
     a.replica.open_admission().await.unwrap();
-    a.connect().await.unwrap().batch_execute("CREATE TABLE public.t (n int)").await.unwrap();
+    a.connect()
+        .await
+        .unwrap()
+        .batch_execute("CREATE TABLE public.t (n int)")
+        .await
+        .unwrap();
     (a, b, lease)
 }
 
@@ -59,7 +66,10 @@ async fn detects_crash_without_restart() {
     let end = a.replica.wait_for_exit();
     send(session, Signal::SIGKILL);
     timeout(TIMEOUT, end).await.expect("the end is not noticed");
-    assert_eq!(a.replica.observe().await.unwrap(), Process::Stopped { sealed: None });
+    assert_eq!(
+        a.replica.observe().await.unwrap(),
+        Process::Stopped { sealed: None }
+    );
     assert!(a.processes().is_empty());
 
     // After a postmaster crash, backends would keep running for a while.
@@ -67,18 +77,32 @@ async fn detects_crash_without_restart() {
     let _lease = promote(&a, 2, &set(0, &[]), TTL_LONG_MS).await;
     let _admin = a.connect_as("dujiang").await.unwrap();
     let end = a.replica.wait_for_exit();
-    let postmaster = GuardHandle::of(&a).client().status().await.unwrap().postmaster;
+    let postmaster = GuardHandle::of(&a)
+        .client()
+        .status()
+        .await
+        .unwrap()
+        .postmaster;
     send(postmaster, Signal::SIGKILL);
     timeout(TIMEOUT, end).await.expect("the end is not noticed");
-    assert_eq!(a.replica.observe().await.unwrap(), Process::Stopped { sealed: None });
+    assert_eq!(
+        a.replica.observe().await.unwrap(),
+        Process::Stopped { sealed: None }
+    );
     assert!(a.processes().is_empty());
-    assert_eq!(GuardHandle::of(&a).exit().unwrap().signal, Some(Signal::SIGKILL as i32));
+    assert_eq!(
+        GuardHandle::of(&a).exit().unwrap().signal,
+        Some(Signal::SIGKILL as i32)
+    );
 }
 
 async fn assert_start_fails(node: &Node, reason: &str) {
     let error = node.replica.start().await.unwrap_err().chain();
     assert!(error.contains(reason), "{error}");
-    assert_eq!(node.replica.observe().await.unwrap(), Process::Stopped { sealed: None });
+    assert_eq!(
+        node.replica.observe().await.unwrap(),
+        Process::Stopped { sealed: None }
+    );
     assert!(node.processes().is_empty());
 }
 
@@ -87,7 +111,14 @@ async fn assert_start_fails(node: &Node, reason: &str) {
 async fn reports_wrong_ownership() {
     let dir = temp_dir();
     let a = node(dir.path(), "a").await;
-    let set_owner = |uid, gid| chown(&a.data(), Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid))).unwrap();
+    let set_owner = |uid, gid| {
+        chown(
+            &a.data(),
+            Some(Uid::from_raw(uid)),
+            Some(Gid::from_raw(gid)),
+        )
+        .unwrap()
+    };
     let original = fs::metadata(a.data()).unwrap();
     set_owner(0, 0);
     assert_start_fails(&a, "wrong ownership").await;
@@ -105,7 +136,10 @@ async fn reports_startup_errors() {
     assert_start_fails(&a, "invalid permissions").await;
     mode(0o700);
     let mut broken = ReplicaRef::new(&a, dir.path()).settings();
-    broken.tuning = Tuning { shared_buffers_mb: 0, ..broken.tuning };
+    broken.tuning = Tuning {
+        shared_buffers_mb: 0,
+        ..broken.tuning
+    };
     assert_start_fails(&Node::with(broken).await, "shared_buffers").await;
     let version = fs::read(a.data().join("PG_VERSION")).unwrap();
     fs::write(a.data().join("PG_VERSION"), "9\n").unwrap();
@@ -122,19 +156,46 @@ async fn terminated_commit_is_not_acknowledged() {
     let (a, b, _lease) = Box::pin(pair(dir.path())).await;
     b.replica.detach().await.unwrap();
     let client = a.connect().await.unwrap();
-    let waiting = tokio::spawn(async move { client.batch_execute("INSERT INTO t VALUES (1)").await });
+    let waiting =
+        tokio::spawn(async move { client.batch_execute("INSERT INTO t VALUES (1)").await });
     let admin = a.connect_as("dujiang").await.unwrap();
     let deadline = tokio::time::Instant::now() + TIMEOUT;
-    while number(&admin, "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'").await == 0 {
+    while number(
+        &admin,
+        "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'",
+    )
+    .await
+        == 0
+    {
         assert!(!waiting.is_finished(), "{:?}", waiting.await);
-        assert!(tokio::time::Instant::now() < deadline, "the commit does not wait");
+        assert!(
+            tokio::time::Instant::now() < deadline,
+            "the commit does not wait"
+        );
     }
-    assert_eq!(number(&admin, "SELECT count(*) FROM public.t").await, 0, "a waiting commit is invisible");
+    assert_eq!(
+        number(&admin, "SELECT count(*) FROM public.t").await,
+        0,
+        "a waiting commit is invisible"
+    );
     terminate_sessions(&admin).await;
-    assert!(waiting.await.unwrap().is_err(), "acknowledged without a second copy");
+    assert!(
+        waiting.await.unwrap().is_err(),
+        "acknowledged without a second copy"
+    );
     // The session is gone and the setting is unchanged.
-    assert_eq!(number(&admin, "SELECT count(*) FROM pg_stat_activity WHERE usename = 'app'").await, 0);
-    let names = admin.query_one("SHOW synchronous_standby_names", &[]).await.unwrap();
+    assert_eq!(
+        number(
+            &admin,
+            "SELECT count(*) FROM pg_stat_activity WHERE usename = 'app'"
+        )
+        .await,
+        0
+    );
+    let names = admin
+        .query_one("SHOW synchronous_standby_names", &[])
+        .await
+        .unwrap();
     assert_eq!(names.get::<_, String>(0), "ANY 1 (\"b\")");
     // The unacknowledged row is now visible locally.
     assert_eq!(number(&admin, "SELECT count(*) FROM public.t").await, 1);
@@ -144,7 +205,14 @@ async fn terminated_commit_is_not_acknowledged() {
     a.replica.set_sync(&set(1, &["b"])).await.unwrap();
     let caught_up = a.position().await.flushed;
     b.wait_for_replay(caught_up).await;
-    assert_eq!(number(&b.connect_as("dujiang").await.unwrap(), "SELECT count(*) FROM public.t").await, 1);
+    assert_eq!(
+        number(
+            &b.connect_as("dujiang").await.unwrap(),
+            "SELECT count(*) FROM public.t"
+        )
+        .await,
+        1
+    );
 }
 
 #[tokio::test]
@@ -157,11 +225,26 @@ async fn confirmation_requires_new_flush() {
     send(receiver, Signal::SIGSTOP);
     let frozen = a.replica.set_sync(&set(1, &["b"])).await;
     send(receiver, Signal::SIGCONT);
-    assert!(frozen.is_err(), "confirmed by a member that flushes nothing");
-    b.wait_for("streaming", |process| matches!(process, Process::Standby { streaming: true, .. })).await;
+    assert!(
+        frozen.is_err(),
+        "confirmed by a member that flushes nothing"
+    );
+    b.wait_for("streaming", |process| {
+        matches!(
+            process,
+            Process::Standby {
+                streaming: true,
+                ..
+            }
+        )
+    })
+    .await;
     let before = a.position().await.flushed;
     a.replica.set_sync(&set(1, &["b"])).await.unwrap();
-    assert!(b.position().await.flushed > before, "there was no later commit");
+    assert!(
+        b.position().await.flushed > before,
+        "there was no later commit"
+    );
 }
 
 #[tokio::test]
@@ -171,15 +254,26 @@ async fn detach_waits_for_receiver_exit() {
     let receiver = receiver(&b).await;
     send(receiver, Signal::SIGSTOP);
     assert!(b.replica.detach().await.is_err());
-    let Process::Standby { upstream: None, receiving: true, .. } = b.replica.observe().await.unwrap() else {
+    let Process::Standby {
+        upstream: None,
+        receiving: true,
+        ..
+    } = b.replica.observe().await.unwrap()
+    else {
         panic!("neither following nor detached");
     };
     // This write may still arrive, but none after the detach.
     let client = a.connect().await.unwrap();
-    let waiting = tokio::spawn(async move { client.batch_execute("INSERT INTO t VALUES (1)").await });
+    let waiting =
+        tokio::spawn(async move { client.batch_execute("INSERT INTO t VALUES (1)").await });
     send(receiver, Signal::SIGCONT);
     b.replica.detach().await.unwrap();
-    let Process::Standby { upstream: None, receiving: false, .. } = b.replica.observe().await.unwrap() else {
+    let Process::Standby {
+        upstream: None,
+        receiving: false,
+        ..
+    } = b.replica.observe().await.unwrap()
+    else {
         panic!("not detached");
     };
     let position = b.position().await;
@@ -198,9 +292,15 @@ impl Disk {
     fn mount(dir: &Path) -> Option<Self> {
         let (image, at) = (dir.join("disk"), dir.join("a"));
         fs::create_dir_all(&at).unwrap();
-        fs::File::create(&image).unwrap().set_len(256 << 20).unwrap();
+        fs::File::create(&image)
+            .unwrap()
+            .set_len(256 << 20)
+            .unwrap();
         let mounted = run(Command::new("mkfs.ext4").arg("-q").arg(&image))
-            && run(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(&at));
+            && run(Command::new("mount")
+                .args(["-o", "loop"])
+                .arg(&image)
+                .arg(&at));
         mounted.then_some(Self { at })
     }
 
@@ -221,7 +321,10 @@ impl Drop for Disk {
 }
 
 fn run(command: &mut Command) -> bool {
-    command.stdin(std::process::Stdio::null()).output().is_ok_and(|output| output.status.success())
+    command
+        .stdin(std::process::Stdio::null())
+        .output()
+        .is_ok_and(|output| output.status.success())
 }
 
 /// True if the process has exited or has a pending `SIGKILL`.
@@ -247,35 +350,72 @@ async fn stalled_disk_expires_lease() {
     a.replica.set_sync(&set(0, &[])).await.unwrap();
     a.replica.open_admission().await.unwrap();
     let client = a.connect().await.unwrap();
-    client.batch_execute("CREATE TABLE t (n int)").await.unwrap();
+    client
+        .batch_execute("CREATE TABLE t (n int)")
+        .await
+        .unwrap();
     a.replica.write_probe().await.unwrap();
     let guard = GuardHandle::of(&a);
 
     disk.freeze();
-    let hanging = tokio::spawn(async move { client.batch_execute("INSERT INTO t VALUES (1)").await });
+    let hanging =
+        tokio::spawn(async move { client.batch_execute("INSERT INTO t VALUES (1)").await });
     let error = a.replica.write_probe().await.unwrap_err();
-    assert!(error.chain().contains("write to the disk"), "{}", error.chain());
+    assert!(
+        error.chain().contains("write to the disk"),
+        "{}",
+        error.chain()
+    );
     // Reads succeed, or block when `pg_stat_statements` writes a new query text.
     let observed = a.replica.observe().await.unwrap();
-    assert!(matches!(observed, Process::Primary { .. } | Process::Starting), "{observed:?}");
+    assert!(
+        matches!(observed, Process::Primary { .. } | Process::Starting),
+        "{observed:?}"
+    );
     assert!(!hanging.is_finished());
     // After a failed probe the agent stops renewing.
     drop(lease);
     let deadline = tokio::time::Instant::now() + TIMEOUT;
-    while guard.client().status().await.is_ok_and(|status| status.lease != Lease::Expired) {
-        assert!(tokio::time::Instant::now() < deadline, "the lease did not expire");
+    while guard
+        .client()
+        .status()
+        .await
+        .is_ok_and(|status| status.lease != Lease::Expired)
+    {
+        assert!(
+            tokio::time::Instant::now() < deadline,
+            "the lease did not expire"
+        );
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    wait_for("SIGKILL for every process", || a.processes().into_iter().all(has_pending_sigkill)).await;
+    wait_for("SIGKILL for every process", || {
+        a.processes().into_iter().all(has_pending_sigkill)
+    })
+    .await;
     // A process in uninterruptible sleep must not be reported as stopped.
-    if a.processes().iter().any(|pid| proc::stat(*pid).is_ok_and(|stat| stat.state == 'D')) {
-        assert!(!matches!(a.replica.observe().await.unwrap(), Process::Stopped { .. }));
+    if a.processes()
+        .iter()
+        .any(|pid| proc::stat(*pid).is_ok_and(|stat| stat.state == 'D'))
+    {
+        assert!(!matches!(
+            a.replica.observe().await.unwrap(),
+            Process::Stopped { .. }
+        ));
     }
     assert!(disk.thaw());
-    wait_for("the exit of the rest", || a.processes().is_empty() && !guard.is_alive()).await;
-    assert!(hanging.await.unwrap().is_err(), "acknowledged after the lease");
+    wait_for("the exit of the rest", || {
+        a.processes().is_empty() && !guard.is_alive()
+    })
+    .await;
+    assert!(
+        hanging.await.unwrap().is_err(),
+        "acknowledged after the lease"
+    );
     assert!(guard.exit().unwrap().lease_expired);
-    a.wait_for("the exit", |process| *process == Process::Stopped { sealed: None }).await;
+    a.wait_for("the exit", |process| {
+        *process == Process::Stopped { sealed: None }
+    })
+    .await;
     a.replica.start().await.unwrap();
     a.position().await;
 }

@@ -46,11 +46,18 @@ impl ReplicaRef {
     /// `dir` is the test's root directory.
     pub(crate) fn new(node: &Node, dir: &Path) -> Self {
         let settings = node.replica.settings();
-        Self { dir: dir.to_owned(), name: settings.dc.to_string(), address: settings.address }
+        Self {
+            dir: dir.to_owned(),
+            name: settings.dc.to_string(),
+            address: settings.address,
+        }
     }
 
     pub(crate) fn settings(&self) -> Settings {
-        Settings { address: self.address, ..settings(&self.dir, &self.name) }
+        Settings {
+            address: self.address,
+            ..settings(&self.dir, &self.name)
+        }
     }
 
     /// Opens the replica, as a restarted agent would.
@@ -76,11 +83,23 @@ impl FakeAgent {
         let log = File::options().create(true).append(true).open(log).unwrap();
         let mut command = Command::new(std::env::current_exe().unwrap());
         let filter = ["--exact", "fake_agent::run_scenario", "--ignored"];
-        let listed = Command::new(command.get_program()).args(filter).arg("--list").output().unwrap();
-        assert!(String::from_utf8_lossy(&listed.stdout).contains(": test"), "no test matches {filter:?}");
+        let listed = Command::new(command.get_program())
+            .args(filter)
+            .arg("--list")
+            .output()
+            .unwrap();
+        assert!(
+            String::from_utf8_lossy(&listed.stdout).contains(": test"),
+            "no test matches {filter:?}"
+        );
         command.args(filter).arg("--nocapture");
-        command.env(ENV, serde_json::to_string(scenario).unwrap()).envs(env);
-        command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
+        command
+            .env(ENV, serde_json::to_string(scenario).unwrap())
+            .envs(env);
+        command
+            .stdin(Stdio::null())
+            .stdout(log.try_clone().unwrap())
+            .stderr(log);
         Self(command.spawn().unwrap())
     }
 
@@ -88,8 +107,11 @@ impl FakeAgent {
     pub(crate) async fn serve(node: &Node, dir: &Path, ttl_ms: u64) -> Self {
         let replica = ReplicaRef::new(node, dir);
         let ready = replica.ready_file();
-        let served =
-            Self::spawn(&Scenario::Serve { replica, ttl_ms }, &dir.join("fake-agent.log"), &BTreeMap::new());
+        let served = Self::spawn(
+            &Scenario::Serve { replica, ttl_ms },
+            &dir.join("fake-agent.log"),
+            &BTreeMap::new(),
+        );
         wait_for("the fake agent to serve", || ready.exists()).await;
         served
     }
@@ -123,15 +145,24 @@ impl Drop for FakeAgent {
 fn run_scenario() {
     let scenario = std::env::var(ENV).unwrap();
     let scenario: Scenario = serde_json::from_str(&scenario).unwrap();
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .unwrap();
     runtime.block_on(async {
         match scenario {
             Scenario::Serve { replica, ttl_ms } => serve(&replica, ttl_ms).await,
-            Scenario::Rewind { replica, from } => replica.open().await.replica.rewind(&from).await.unwrap(),
-            Scenario::Clone { replica, from } => replica.open().await.replica.copy_from(&from).await.unwrap(),
+            Scenario::Rewind { replica, from } => {
+                replica.open().await.replica.rewind(&from).await.unwrap()
+            }
+            Scenario::Clone { replica, from } => {
+                replica.open().await.replica.copy_from(&from).await.unwrap()
+            }
             Scenario::TestPromotion { replica } => {
                 let never = std::future::pending();
-                let tried = promote_copy(&replica.settings(), dujiang_api::Epoch(2), never, |_| {}).await;
+                let tried =
+                    promote_copy(&replica.settings(), dujiang_api::Epoch(2), never, |_| {}).await;
                 tried.unwrap();
             }
         }

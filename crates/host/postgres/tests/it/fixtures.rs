@@ -43,7 +43,11 @@ pub(crate) async fn node_with(settings: Settings) -> Node {
     let data = settings.dir.join("pgdata");
     fs::create_dir_all(&settings.dir).unwrap();
     copy(&template().await, &data);
-    files::write_json(&settings.dir.join("replica.json"), &dujiang_postgres::State::default()).unwrap();
+    files::write_json(
+        &settings.dir.join("replica.json"),
+        &dujiang_postgres::State::default(),
+    )
+    .unwrap();
     Node::with(settings).await
 }
 
@@ -59,7 +63,10 @@ pub(crate) async fn promote(node: &Node, epoch: u64, set: &SyncSet, ttl_ms: u64)
     node.replica.start().await.unwrap();
     node.position().await;
     let renewal = Renewal::start(node, ttl_ms).await;
-    node.replica.promote(dujiang_api::Epoch(epoch), set).await.unwrap();
+    node.replica
+        .promote(dujiang_api::Epoch(epoch), set)
+        .await
+        .unwrap();
     renewal
 }
 
@@ -85,7 +92,12 @@ async fn template() -> PathBuf {
 }
 
 fn copy(from: &Path, to: &Path) {
-    let done = Command::new("cp").arg("-a").arg(from).arg(to).status().unwrap();
+    let done = Command::new("cp")
+        .arg("-a")
+        .arg(from)
+        .arg(to)
+        .status()
+        .unwrap();
     assert!(done.success(), "{} cannot be copied", from.display());
 }
 
@@ -124,7 +136,11 @@ pub(crate) struct GuardHandle {
 impl GuardHandle {
     pub(crate) fn of(node: &Node) -> Self {
         let settings = node.replica.settings();
-        let file = |suffix: &str| settings.run.join(format!("guard-{}{suffix}", settings.unit));
+        let file = |suffix: &str| {
+            settings
+                .run
+                .join(format!("guard-{}{suffix}", settings.unit))
+        };
         Self {
             spec: Spec::read(&file(".spec.json")).unwrap(),
             record: files::read_json(&file(".json")).unwrap().unwrap(),
@@ -144,7 +160,8 @@ impl GuardHandle {
     }
 
     pub(crate) fn is_alive(&self) -> bool {
-        proc::stat(self.record.pid).is_ok_and(|s| s.is_alive() && s.start_ticks == self.record.start_ticks)
+        proc::stat(self.record.pid)
+            .is_ok_and(|s| s.is_alive() && s.start_ticks == self.record.start_ticks)
     }
 
     pub(crate) fn signal(&self, signal: Signal) {

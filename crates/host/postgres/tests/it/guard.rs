@@ -45,10 +45,22 @@ impl TestGuard {
     fn launch(dir: &TempDir, spec: &Spec) -> Child {
         let file = dir.path().join(format!("{}.json", spec.token));
         files::write_json(&file, spec).unwrap();
-        let log = File::options().create(true).append(true).open(dir.path().join("log")).unwrap();
+        let log = File::options()
+            .create(true)
+            .append(true)
+            .open(dir.path().join("log"))
+            .unwrap();
         let mut command = Command::new(guard_program());
-        command.arg("guard").arg("--spec").arg(file).stdin(Stdio::null());
-        command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap()
+        command
+            .arg("guard")
+            .arg("--spec")
+            .arg(file)
+            .stdin(Stdio::null());
+        command
+            .stdout(log.try_clone().unwrap())
+            .stderr(log)
+            .spawn()
+            .unwrap()
     }
 
     fn pid(&self) -> i32 {
@@ -101,16 +113,29 @@ async fn rejects_invalid_leases() {
     let status = guard.status().await;
     assert_eq!((status.running, status.lease), (true, Lease::None));
     let client = guard.client();
-    let too_long = client.lease(boottime_ms() + LEASE_MS_MAX + 10_000).await.unwrap();
+    let too_long = client
+        .lease(boottime_ms() + LEASE_MS_MAX + 10_000)
+        .await
+        .unwrap();
     assert!(too_long.rejected.is_some());
     let past = client.lease(boottime_ms() - 1).await.unwrap();
     assert!(past.rejected.is_some());
     assert_eq!(past.lease, Lease::None);
-    assert_eq!(client.lease(boottime_ms() + LEASE_MS_MAX - 1).await.unwrap().rejected, None);
+    assert_eq!(
+        client
+            .lease(boottime_ms() + LEASE_MS_MAX - 1)
+            .await
+            .unwrap()
+            .rejected,
+        None
+    );
     // A delayed older grant does not shorten the lease.
     let late = client.lease(boottime_ms() + 1).await.unwrap();
     assert_eq!(late.rejected, None);
-    assert!(matches!(late.lease, Lease::Held { remaining_ms: left_ms } if left_ms > 1), "{late:?}");
+    assert!(
+        matches!(late.lease, Lease::Held { remaining_ms: left_ms } if left_ms > 1),
+        "{late:?}"
+    );
 }
 
 #[tokio::test]
@@ -118,14 +143,21 @@ async fn survives_invalid_input_and_terminal_signals() {
     let guard = TestGuard::start("/bin/sleep", &["1000"]);
     let postmaster = guard.status().await.postmaster;
     let long = "x".repeat(5000);
-    for invalid in ["hello\n", "{\"lease\":{\"until_ms\":-1}}\n", "{}\n", long.as_str()] {
+    for invalid in [
+        "hello\n",
+        "{\"lease\":{\"until_ms\":-1}}\n",
+        "{}\n",
+        long.as_str(),
+    ] {
         let mut stream = guard.connect();
         stream.write_all(invalid.as_bytes()).unwrap();
         let closed = stream.read(&mut [0; 8]);
         // Closing with unread data causes a reset.
         assert!(
             matches!(&closed, Ok(0))
-                || closed.as_ref().is_err_and(|e| e.kind() == ErrorKind::ConnectionReset),
+                || closed
+                    .as_ref()
+                    .is_err_and(|e| e.kind() == ErrorKind::ConnectionReset),
             "{closed:?}"
         );
     }
@@ -136,7 +168,10 @@ async fn survives_invalid_input_and_terminal_signals() {
     send(guard.pid(), Signal::SIGHUP);
     send(guard.pid(), Signal::SIGINT);
 
-    let second = Spec { token: "second".to_owned() + &guard.spec.token, ..guard.spec.clone() };
+    let second = Spec {
+        token: "second".to_owned() + &guard.spec.token,
+        ..guard.spec.clone()
+    };
     let rejected = TestGuard::launch(&guard.dir, &second).wait().unwrap();
     assert!(!rejected.success());
     let output = fs::read_to_string(guard.dir.path().join("log")).unwrap();
@@ -145,19 +180,26 @@ async fn survives_invalid_input_and_terminal_signals() {
 
     send(guard.pid(), Signal::SIGTERM);
     let exit = guard.wait_for_exit();
-    assert_eq!((exit.signal, exit.lease_expired), (Some(Signal::SIGQUIT as i32), false));
+    assert_eq!(
+        (exit.signal, exit.lease_expired),
+        (Some(Signal::SIGQUIT as i32), false)
+    );
     assert!(!is_alive(postmaster));
 }
 
 #[tokio::test]
 async fn exits_only_after_all_descendants() {
     // The "postmaster" exits and leaves grandchildren that ignore signals.
-    let script = "trap '' INT QUIT TERM; (sh -c 'sleep 1000 & sleep 1000' & echo $! >\"$0\"); exit 7";
+    let script =
+        "trap '' INT QUIT TERM; (sh -c 'sleep 1000 & sleep 1000' & echo $! >\"$0\"); exit 7";
     let dir = temp_dir();
     let marker = dir.path().join("left");
     let guard = TestGuard::start("/bin/sh", &["-c", script, marker.to_str().unwrap()]);
     let exit = guard.wait_for_exit();
-    assert_eq!((exit.status, exit.signal, exit.lease_expired), (Some(7), None, false));
+    assert_eq!(
+        (exit.status, exit.signal, exit.lease_expired),
+        (Some(7), None, false)
+    );
     let orphan: i32 = fs::read_to_string(marker).unwrap().trim().parse().unwrap();
     assert!(!is_alive(orphan));
 }
@@ -167,7 +209,10 @@ async fn rejects_extension_after_freeze() {
     let guard = TestGuard::start("/bin/sleep", &["1000"]);
     guard.status().await;
     let deadline_ms = boottime_ms() + 3_000;
-    assert_eq!(guard.client().lease(deadline_ms).await.unwrap().rejected, None);
+    assert_eq!(
+        guard.client().lease(deadline_ms).await.unwrap().rejected,
+        None
+    );
     let mut stream = guard.connect();
     send(guard.pid(), Signal::SIGSTOP);
     wait_for("the deadline", || boottime_ms() > deadline_ms).await;
@@ -177,7 +222,10 @@ async fn rejects_extension_after_freeze() {
     send(guard.pid(), Signal::SIGCONT);
     let mut response = String::new();
     // The guard may exit before it responds.
-    if BufReader::new(stream).read_line(&mut response).is_ok_and(|count| count > 0) {
+    if BufReader::new(stream)
+        .read_line(&mut response)
+        .is_ok_and(|count| count > 0)
+    {
         let response: Status = serde_json::from_str(&response).unwrap();
         assert_eq!(response.lease, Lease::Expired);
         assert!(response.rejected.is_some());
@@ -206,21 +254,39 @@ async fn lease_expiry_stops_every_process() {
     let dir = temp_dir();
     let (a, renewal) = serving(&dir).await;
     let client = a.connect().await.unwrap();
-    client.batch_execute("CREATE TABLE t (n int); INSERT INTO t VALUES (1)").await.unwrap();
+    client
+        .batch_execute("CREATE TABLE t (n int); INSERT INTO t VALUES (1)")
+        .await
+        .unwrap();
     let (guard, before) = (GuardHandle::of(&a), a.processes());
     assert!(before.len() > 5);
     // Sessions are busy to the last moment.
-    let busy =
-        tokio::spawn(async move { while client.batch_execute("INSERT INTO t VALUES (2)").await.is_ok() {} });
+    let busy = tokio::spawn(async move {
+        while client
+            .batch_execute("INSERT INTO t VALUES (2)")
+            .await
+            .is_ok()
+        {}
+    });
     drop(renewal);
     wait_until_stopped(&a, &guard).await;
     busy.await.unwrap();
     assert!(before.into_iter().all(|pid| !is_alive(pid)));
     let exit = guard.exit().unwrap();
     assert!(exit.lease_expired);
-    assert!(guard.client().lease(boottime_ms() + TTL_MS).await.is_err(), "the guard has exited");
-    assert_eq!(a.replica.lease_lost(), None, "the exit was not observed yet");
-    a.wait_for("the exit", |process| matches!(process, Process::Stopped { sealed: None })).await;
+    assert!(
+        guard.client().lease(boottime_ms() + TTL_MS).await.is_err(),
+        "the guard has exited"
+    );
+    assert_eq!(
+        a.replica.lease_lost(),
+        None,
+        "the exit was not observed yet"
+    );
+    a.wait_for("the exit", |process| {
+        matches!(process, Process::Stopped { sealed: None })
+    })
+    .await;
     let lost = a.replica.lease_lost().unwrap();
     assert!(a.replica.lease(boottime_ms() + TTL_MS).await.is_err());
 
@@ -228,9 +294,15 @@ async fn lease_expiry_stops_every_process() {
     a.replica.start().await.unwrap();
     a.position().await;
     assert_ne!(GuardHandle::of(&a).token(), guard.token());
-    assert_eq!(GuardHandle::of(&a).client().status().await.unwrap().lease, Lease::None);
+    assert_eq!(
+        GuardHandle::of(&a).client().status().await.unwrap().lease,
+        Lease::None
+    );
     a.replica.lease(boottime_ms() + TTL_LONG_MS).await.unwrap();
-    assert!(a.replica.promote(Epoch(1), &set(0, &[])).await.is_err(), "an epoch allows one promotion");
+    assert!(
+        a.replica.promote(Epoch(1), &set(0, &[])).await.is_err(),
+        "an epoch allows one promotion"
+    );
     assert_eq!(a.replica.lease_lost(), Some(lost));
 }
 
@@ -239,13 +311,25 @@ async fn primary_stops_when_agent_dies() {
     let dir = temp_dir();
     let a = fixtures::node(dir.path(), "a").await;
     let mut agent = FakeAgent::serve(&a, dir.path(), TTL_MS).await;
-    a.connect().await.unwrap().batch_execute("CREATE TABLE t (n int)").await.unwrap();
+    a.connect()
+        .await
+        .unwrap()
+        .batch_execute("CREATE TABLE t (n int)")
+        .await
+        .unwrap();
     let guard = GuardHandle::of(&a);
     agent.kill();
     wait_until_stopped(&a, &guard).await;
     assert!(guard.exit().unwrap().lease_expired);
     // The next agent reads the exit record.
-    assert!(ReplicaRef::new(&a, dir.path()).open().await.replica.lease_lost().is_some());
+    assert!(
+        ReplicaRef::new(&a, dir.path())
+            .open()
+            .await
+            .replica
+            .lease_lost()
+            .is_some()
+    );
 }
 
 #[tokio::test]
@@ -256,9 +340,17 @@ async fn primary_stops_when_agent_freezes() {
     let guard = GuardHandle::of(&a);
     // An existing session keeps committing until it is terminated.
     let client = a.connect().await.unwrap();
-    client.batch_execute("CREATE TABLE t (n int)").await.unwrap();
-    let commits =
-        tokio::spawn(async move { while client.batch_execute("INSERT INTO t VALUES (1)").await.is_ok() {} });
+    client
+        .batch_execute("CREATE TABLE t (n int)")
+        .await
+        .unwrap();
+    let commits = tokio::spawn(async move {
+        while client
+            .batch_execute("INSERT INTO t VALUES (1)")
+            .await
+            .is_ok()
+        {}
+    });
     agent.signal(Signal::SIGSTOP);
     wait_until_stopped(&a, &guard).await;
     commits.await.unwrap();
@@ -281,7 +373,10 @@ async fn primary_stops_when_guard_is_killed() {
     wait_for("the exit of every process", || a.processes().is_empty()).await;
     assert!(before.into_iter().all(|pid| !is_alive(pid)));
     assert_eq!(guard.exit(), None, "a killed guard writes no exit record");
-    a.wait_for("the exit", |process| matches!(process, Process::Stopped { sealed: None })).await;
+    a.wait_for("the exit", |process| {
+        matches!(process, Process::Stopped { sealed: None })
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -291,10 +386,16 @@ async fn agent_stops_primary_when_guard_freezes() {
     let guard = GuardHandle::of(&a);
     a.replica.lease(boottime_ms() + TTL_MS).await.unwrap();
     guard.signal(Signal::SIGSTOP);
-    assert!(a.replica.lease(boottime_ms() + TTL_MS).await.is_err(), "a frozen guard cannot accept a lease");
+    assert!(
+        a.replica.lease(boottime_ms() + TTL_MS).await.is_err(),
+        "a frozen guard cannot accept a lease"
+    );
     a.replica.stop_now().await.unwrap();
     assert!(a.processes().is_empty() && !guard.is_alive());
-    assert!(matches!(a.replica.observe().await.unwrap(), Process::Stopped { sealed: None }));
+    assert!(matches!(
+        a.replica.observe().await.unwrap(),
+        Process::Stopped { sealed: None }
+    ));
     drop(renewal);
     a.replica.start().await.unwrap();
     a.position().await;
@@ -307,31 +408,55 @@ async fn primary_survives_agent_restart() {
     let a = fixtures::node(dir.path(), "a").await;
     let mut agent = FakeAgent::serve(&a, dir.path(), TTL_BACK_MS).await;
     let client = a.connect().await.unwrap();
-    client.batch_execute("CREATE TABLE t (n int)").await.unwrap();
+    client
+        .batch_execute("CREATE TABLE t (n int)")
+        .await
+        .unwrap();
     let guard = GuardHandle::of(&a);
     let postmaster = guard.client().status().await.unwrap().postmaster;
     agent.kill();
     let deadline_ms = boottime_ms() + TTL_BACK_MS;
-    client.batch_execute("INSERT INTO t VALUES (1)").await.unwrap();
+    client
+        .batch_execute("INSERT INTO t VALUES (1)")
+        .await
+        .unwrap();
 
     let restarted = ReplicaRef::new(&a, dir.path()).open().await;
     assert_eq!(GuardHandle::of(&restarted).pid(), guard.pid(), "adopted");
-    restarted.replica.lease(boottime_ms() + TTL_LONG_MS).await.unwrap();
-    let Process::Primary { epoch: Epoch(1), open: true, .. } = restarted.replica.observe().await.unwrap()
+    restarted
+        .replica
+        .lease(boottime_ms() + TTL_LONG_MS)
+        .await
+        .unwrap();
+    let Process::Primary {
+        epoch: Epoch(1),
+        open: true,
+        ..
+    } = restarted.replica.observe().await.unwrap()
     else {
         panic!("not adopted as a primary");
     };
     while boottime_ms() <= deadline_ms {
-        client.batch_execute("INSERT INTO t VALUES (2)").await.unwrap();
+        client
+            .batch_execute("INSERT INTO t VALUES (2)")
+            .await
+            .unwrap();
         sleep(std::time::Duration::from_millis(20)).await;
     }
     let status = guard.client().status().await.unwrap();
     assert_eq!(status.postmaster, postmaster);
     assert!(matches!(status.lease, Lease::Held { .. }));
-    client.batch_execute("INSERT INTO t VALUES (3)").await.unwrap();
+    client
+        .batch_execute("INSERT INTO t VALUES (3)")
+        .await
+        .unwrap();
     // The new agent detects the exit of an adopted server.
     guard.client().stop(ShutdownMode::Kill).await.unwrap();
-    restarted.wait_for("the exit", |process| matches!(process, Process::Stopped { sealed: None })).await;
+    restarted
+        .wait_for("the exit", |process| {
+            matches!(process, Process::Stopped { sealed: None })
+        })
+        .await;
 }
 
 #[tokio::test]
@@ -351,10 +476,16 @@ async fn lease_expiry_kills_frozen_processes() {
     wait_for("the freeze", || a.processes().iter().all(is_frozen)).await;
     let frozen = a.processes();
     assert!(frozen.len() > 5);
-    assert!(!matches!(a.replica.observe().await.unwrap(), Process::Stopped { .. }), "frozen is not stopped");
+    assert!(
+        !matches!(a.replica.observe().await.unwrap(), Process::Stopped { .. }),
+        "frozen is not stopped"
+    );
     drop(renewal);
     wait_until_stopped(&a, &guard).await;
     assert!(frozen.into_iter().all(|pid| !is_alive(pid)));
     let exit = guard.exit().unwrap();
-    assert_eq!((exit.signal, exit.lease_expired), (Some(Signal::SIGKILL as i32), true));
+    assert_eq!(
+        (exit.signal, exit.lease_expired),
+        (Some(Signal::SIGKILL as i32), true)
+    );
 }

@@ -20,7 +20,10 @@ async fn reports_port_in_use() {
     let _taken = TcpListener::bind(a.replica.settings().address).unwrap();
     let error = a.replica.start().await.unwrap_err().chain();
     assert!(error.contains("Address already in use"), "{error}");
-    assert_eq!(a.replica.observe().await.unwrap(), Process::Stopped { sealed: None });
+    assert_eq!(
+        a.replica.observe().await.unwrap(),
+        Process::Stopped { sealed: None }
+    );
 }
 
 #[tokio::test]
@@ -29,8 +32,14 @@ async fn reports_inaccessible_directory() {
     assert!(Uid::effective().is_root(), "this test needs root");
     let dir = temp_dir();
     fs::set_permissions(dir.path(), Permissions::from_mode(0o700)).unwrap();
-    let error = Replica::open(settings(dir.path(), "a")).await.unwrap_err().chain();
-    assert!(error.contains(&dir.path().display().to_string()) && error.contains("chmod"), "{error}");
+    let error = Replica::open(settings(dir.path(), "a"))
+        .await
+        .unwrap_err()
+        .chain();
+    assert!(
+        error.contains(&dir.path().display().to_string()) && error.contains("chmod"),
+        "{error}"
+    );
 }
 
 /// A size-limited tmpfs.
@@ -40,8 +49,13 @@ impl<'a> Disk<'a> {
     fn mount(at: &'a Path, size: &str) -> Option<Self> {
         fs::create_dir_all(at).unwrap();
         let options = format!("size={size},mode=755");
-        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &options, "tmpfs"]).arg(at).status();
-        mounted.is_ok_and(|status| status.success()).then_some(Self(at))
+        let mounted = Command::new("mount")
+            .args(["-t", "tmpfs", "-o", &options, "tmpfs"])
+            .arg(at)
+            .status();
+        mounted
+            .is_ok_and(|status| status.success())
+            .then_some(Self(at))
     }
 }
 
@@ -67,14 +81,18 @@ async fn full_disk_loses_no_commit() {
     client.batch_execute(table).await.unwrap();
     let mut acknowledged = 0_i64;
     let failed = loop {
-        let insert = format!("INSERT INTO t SELECT {acknowledged}, repeat(md5('{acknowledged}'), 20000)");
+        let insert =
+            format!("INSERT INTO t SELECT {acknowledged}, repeat(md5('{acknowledged}'), 20000)");
         match client.batch_execute(&insert).await {
             Ok(()) => acknowledged += 1,
             Err(error) => break error,
         }
         assert!(acknowledged < 100_000, "the disk does not fill up");
     };
-    let message = failed.as_db_error().map(ToString::to_string).unwrap_or_default();
+    let message = failed
+        .as_db_error()
+        .map(ToString::to_string)
+        .unwrap_or_default();
     assert!(message.is_empty() || message.contains("space"), "{message}");
     a.replica.stop_now().await.unwrap();
     // The start fails because the state file cannot be written.
@@ -90,13 +108,25 @@ async fn full_disk_loses_no_commit() {
     let settings = a.replica.settings();
     fs::remove_dir_all(&settings.log).unwrap();
     // Grow the file system, as an operator would.
-    let grown = Command::new("mount").args(["-o", "remount,size=400m"]).arg(&at).status().unwrap();
+    let grown = Command::new("mount")
+        .args(["-o", "remount,size=400m"])
+        .arg(&at)
+        .status()
+        .unwrap();
     assert!(grown.success());
     a.replica.start().await.unwrap();
     a.promote(2, &set(0, &[])).await;
-    let rows =
-        a.connect_as("dujiang").await.unwrap().query_one("SELECT count(*) FROM public.t", &[]).await.unwrap();
-    assert!(rows.get::<_, i64>(0) >= acknowledged, "an acknowledged row is gone");
+    let rows = a
+        .connect_as("dujiang")
+        .await
+        .unwrap()
+        .query_one("SELECT count(*) FROM public.t", &[])
+        .await
+        .unwrap();
+    assert!(
+        rows.get::<_, i64>(0) >= acknowledged,
+        "an acknowledged row is gone"
+    );
 }
 
 fn rand_name() -> String {

@@ -9,7 +9,8 @@ use crate::fixtures::{Renewal, primary};
 use crate::support::{Node, set, temp_dir, wait_for};
 
 const READER: &str = "dujiang_readonly";
-const BEGIN: &str = "SET idle_in_transaction_session_timeout = 0; BEGIN ISOLATION LEVEL REPEATABLE READ";
+const BEGIN: &str =
+    "SET idle_in_transaction_session_timeout = 0; BEGIN ISOLATION LEVEL REPEATABLE READ";
 const SCHEMA: &str = "
     CREATE TABLE t (n serial); INSERT INTO t DEFAULT VALUES;
     CREATE SCHEMA other; CREATE TABLE other.shared (n serial);
@@ -34,8 +35,16 @@ async fn reader_has_no_privilege_beyond_the_applications_rows() {
     let dir = temp_dir();
     let (node, app, _lease) = Box::pin(database(dir.path())).await;
     let reader = node.connect_as(READER).await.unwrap();
-    run(&reader, &["SELECT doubled(n) FROM t", "TABLE other.shared", "TABLE t_n_seq", "TABLE dujiang.fence"])
-        .await;
+    run(
+        &reader,
+        &[
+            "SELECT doubled(n) FROM t",
+            "TABLE other.shared",
+            "TABLE t_n_seq",
+            "TABLE dujiang.fence",
+        ],
+    )
+    .await;
 
     for sql in [
         "SELECT pg_advisory_lock(1, 2)",
@@ -55,7 +64,11 @@ async fn reader_has_no_privilege_beyond_the_applications_rows() {
         "CREATE TABLE public.mine ()",
         "ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO PUBLIC",
     ] {
-        assert_eq!(sqlstate(&reader, sql).await, Err("42501".to_owned()), "{sql}");
+        assert_eq!(
+            sqlstate(&reader, sql).await,
+            Err("42501".to_owned()),
+            "{sql}"
+        );
         run(&app, &[sql]).await;
     }
 
@@ -67,7 +80,11 @@ async fn reader_has_no_privilege_beyond_the_applications_rows() {
         "TABLE pg_user_mapping",
         "SELECT subconninfo FROM pg_subscription",
     ] {
-        assert_eq!(sqlstate(&reader, sql).await, Err("42501".to_owned()), "{sql}");
+        assert_eq!(
+            sqlstate(&reader, sql).await,
+            Err("42501".to_owned()),
+            "{sql}"
+        );
     }
 }
 
@@ -82,13 +99,21 @@ async fn reader_yields_to_writers_and_cannot_keep_its_role_altered() {
     let reader = node.connect_as(READER).await.unwrap();
     run(&reader, &[BEGIN, "TABLE t"]).await;
     tokio::join!(run(&app, &["ALTER TABLE t ADD note text"]), async {
-        wait_until(&admin, "EXISTS (SELECT FROM pg_stat_activity WHERE wait_event_type = 'Lock')").await;
+        wait_until(
+            &admin,
+            "EXISTS (SELECT FROM pg_stat_activity WHERE wait_event_type = 'Lock')",
+        )
+        .await;
         node.replica.enforce_configuration().await.unwrap();
     });
     wait_for("the end of the blocking session", || reader.is_closed()).await;
 
     let reader = node.connect_as(READER).await.unwrap();
-    run(&reader, &[BEGIN, "ALTER ROLE CURRENT_USER PASSWORD 'uncommitted'"]).await;
+    run(
+        &reader,
+        &[BEGIN, "ALTER ROLE CURRENT_USER PASSWORD 'uncommitted'"],
+    )
+    .await;
     node.replica.enforce_configuration().await.unwrap();
     wait_for("the end of the writing session", || reader.is_closed()).await;
 
@@ -115,9 +140,14 @@ async fn reader_does_not_stall_replay() {
     let is_stalled = "EXISTS (SELECT FROM pg_stat_activity WHERE backend_type = 'startup'
         AND wait_event IN ('relation', 'RecoveryConflictSnapshot'))";
 
-    for conflict in
-        [&["DELETE FROM t", "VACUUM (TRUNCATE false) t", "INSERT INTO t DEFAULT VALUES"][..], &["TRUNCATE t"]]
-    {
+    for conflict in [
+        &[
+            "DELETE FROM t",
+            "VACUUM (TRUNCATE false) t",
+            "INSERT INTO t DEFAULT VALUES",
+        ][..],
+        &["TRUNCATE t"],
+    ] {
         standby.wait_for_replay(node.position().await.flushed).await;
         let reader = standby.connect_as(READER).await.unwrap();
         run(&reader, &[BEGIN, "TABLE t"]).await;
@@ -132,6 +162,9 @@ async fn reader_does_not_stall_replay() {
             }
         };
         // PostgreSQL's own resolution, after `max_standby_streaming_delay`, is a serialization failure.
-        assert_ne!(terminated.code().map(tokio_postgres::error::SqlState::code), Some("40001"));
+        assert_ne!(
+            terminated.code().map(tokio_postgres::error::SqlState::code),
+            Some("40001")
+        );
     }
 }

@@ -45,12 +45,18 @@ async fn diverged(dir: &Path) -> Diverged {
     a.replica.set_sync(&set(1, &["b"])).await.unwrap();
     a.replica.open_admission().await.unwrap();
     let client = a.connect().await.unwrap();
-    client.batch_execute("CREATE TABLE t (note text); INSERT INTO t VALUES ('on both')").await.unwrap();
+    client
+        .batch_execute("CREATE TABLE t (note text); INSERT INTO t VALUES ('on both')")
+        .await
+        .unwrap();
     client.batch_execute(SCHEMA).await.unwrap();
     b.wait_for_replay(a.position().await.flushed).await;
     b.replica.detach().await.unwrap();
     // An unacknowledged commit that writes in a subtransaction, as the SDK does.
-    client.batch_execute("BEGIN; INSERT INTO t VALUES ('only here'); SAVEPOINT work").await.unwrap();
+    client
+        .batch_execute("BEGIN; INSERT INTO t VALUES ('only here'); SAVEPOINT work")
+        .await
+        .unwrap();
     client.batch_execute(LOST_WRITE).await.unwrap();
     let xid = "SELECT pg_current_xact_id()::text::bigint";
     let lost = client.query_one(xid, &[]).await.unwrap().get(0);
@@ -69,13 +75,23 @@ async fn diverged(dir: &Path) -> Diverged {
     b.replica.set_sync(&set(0, &[])).await.unwrap();
     b.replica.open_admission().await.unwrap();
     let client = b.connect().await.unwrap();
-    client.batch_execute("INSERT INTO t VALUES ('after the failover')").await.unwrap();
-    Diverged { a, b, lost, _lease: lease }
+    client
+        .batch_execute("INSERT INTO t VALUES ('after the failover')")
+        .await
+        .unwrap();
+    Diverged {
+        a,
+        b,
+        lost,
+        _lease: lease,
+    }
 }
 
 fn archives(node: &Node) -> Vec<PathBuf> {
-    let entries =
-        fs::read_dir(node.replica.settings().dir.join("diverged-wal")).into_iter().flatten().flatten();
+    let entries = fs::read_dir(node.replica.settings().dir.join("diverged-wal"))
+        .into_iter()
+        .flatten()
+        .flatten();
     entries.map(|entry| entry.path()).collect()
 }
 
@@ -84,8 +100,12 @@ fn waldump(dir: &Path, archive: &DivergedWal) -> String {
     let program = Installation::find().unwrap().path("pg_waldump");
     let from = archive.fork.to_string();
     let timeline = archive.end.timeline.to_string();
-    let output =
-        Command::new(program).arg("-p").arg(dir).args(["-t", &timeline, "-s", &from]).output().unwrap();
+    let output = Command::new(program)
+        .arg("-p")
+        .arg(dir)
+        .args(["-t", &timeline, "-s", &from])
+        .output()
+        .unwrap();
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
@@ -107,14 +127,22 @@ async fn rewind_archives_diverged_wal() {
     a.replica.start().await.unwrap();
     a.position().await;
     // A diverged replica must not connect: its LSNs denote different records on the primary.
-    assert_eq!(a.replica.follow(&b.upstream()).await.unwrap(), WalCompatibility::Diverged);
+    assert_eq!(
+        a.replica.follow(&b.upstream()).await.unwrap(),
+        WalCompatibility::Diverged
+    );
     assert_eq!(a.replica.state().upstream, None);
-    let Process::Primary { standbys, .. } = b.replica.observe().await.unwrap() else { panic!() };
+    let Process::Primary { standbys, .. } = b.replica.observe().await.unwrap() else {
+        panic!()
+    };
     assert!(standbys.is_empty());
 
     let end = a.position().await;
     a.replica.rewind(&b.upstream()).await.unwrap();
-    assert_eq!((a.replica.data(), a.replica.state().primary_epoch), (Data::Present, None));
+    assert_eq!(
+        (a.replica.data(), a.replica.state().primary_epoch),
+        (Data::Present, None)
+    );
     a.replica.start().await.unwrap();
     a.follow(&b).await;
     a.wait_for_replay(b.position().await.flushed).await;
@@ -130,22 +158,39 @@ async fn rewind_archives_diverged_wal() {
     let records = waldump(&dirs[0], &archive);
     let has = |what: &str| {
         let tx = format!(" {lost},");
-        records.lines().any(|line| line.contains(&tx) && line.contains(what))
+        records
+            .lines()
+            .any(|line| line.contains(&tx) && line.contains(what))
     };
-    assert!(has("INSERT") && has("COMMIT"), "the lost transaction {lost} is not in:\n{records}");
+    assert!(
+        has("INSERT") && has("COMMIT"),
+        "the lost transaction {lost} is not in:\n{records}"
+    );
 
-    let losses: LossManifest = serde_json::from_slice(&fs::read(dirs[0].join(LOSSES_FILE)).unwrap()).unwrap();
-    assert_eq!((losses.incomplete, losses.epoch, losses.fork), (None, Some(Epoch(1)), archive.fork));
+    let losses: LossManifest =
+        serde_json::from_slice(&fs::read(dirs[0].join(LOSSES_FILE)).unwrap()).unwrap();
+    assert_eq!(
+        (losses.incomplete, losses.epoch, losses.fork),
+        (None, Some(Epoch(1)), archive.fork)
+    );
     let expected = serde_json::json!({
         "orders": [{"id": "o1", "total": "250"}],
         "items": [{"id": "o1", "quantity": "-2"}, {"id": "o1", "quantity": "5"}],
     });
     assert_eq!(serde_json::json!(losses.rows), expected);
-    assert!(!dirs[0].join("pgdata").exists(), "a complete manifest needs no copy of the data");
+    assert!(
+        !dirs[0].join("pgdata").exists(),
+        "a complete manifest needs no copy of the data"
+    );
 
     // The rewound replica can join the sync set.
     b.replica.set_sync(&set(1, &["a"])).await.unwrap();
-    b.connect().await.unwrap().batch_execute("INSERT INTO t VALUES ('with a second copy')").await.unwrap();
+    b.connect()
+        .await
+        .unwrap()
+        .batch_execute("INSERT INTO t VALUES ('with a second copy')")
+        .await
+        .unwrap();
 }
 
 /// `pg_rewind` copies WAL while the source appends to it, so the copy is incomplete.
@@ -156,7 +201,10 @@ async fn rewind_under_load_is_consistent() {
     let admin = b.connect_as("dujiang").await.unwrap();
     let writing = tokio::spawn(async move {
         loop {
-            admin.batch_execute("UPDATE dujiang.probe SET written_at = now()").await.unwrap();
+            admin
+                .batch_execute("UPDATE dujiang.probe SET written_at = now()")
+                .await
+                .unwrap();
         }
     });
     a.replica.start().await.unwrap();
@@ -205,11 +253,21 @@ async fn clone_archives_unusable_data() {
     let Diverged { a, b, _lease, .. } = Box::pin(diverged(dir.path())).await;
     fs::write(a.data().join("global/pg_control"), vec![0; 8192]).unwrap();
     let error = a.replica.start().await.unwrap_err();
-    assert!(error.chain().contains("PG_CONTROL_VERSION"), "{}", error.chain());
-    assert_eq!(a.replica.observe().await.unwrap(), Process::Stopped { sealed: None });
+    assert!(
+        error.chain().contains("PG_CONTROL_VERSION"),
+        "{}",
+        error.chain()
+    );
+    assert_eq!(
+        a.replica.observe().await.unwrap(),
+        Process::Stopped { sealed: None }
+    );
     a.replica.copy_from(&b.upstream()).await.unwrap();
     let archive = archives(&a);
-    assert!(fs::read_dir(&archive[0]).unwrap().count() > 1, "the WAL was archived");
+    assert!(
+        fs::read_dir(&archive[0]).unwrap().count() > 1,
+        "the WAL was archived"
+    );
     a.replica.start().await.unwrap();
     a.follow(&b).await;
 }
@@ -225,19 +283,32 @@ async fn invalidated_slot_requires_clone() {
     admin.batch_execute("CREATE TABLE t (n int)").await.unwrap();
     // Twice the slot's retention limit, so that the old segments are recycled.
     for n in 0..2 * u64::from(a.replica.settings().tuning.slot_keep_mb) / SEGMENT_MB {
-        admin.batch_execute(&format!("INSERT INTO t VALUES ({n})")).await.unwrap();
+        admin
+            .batch_execute(&format!("INSERT INTO t VALUES ({n})"))
+            .await
+            .unwrap();
         admin.batch_execute("SELECT pg_switch_wal()").await.unwrap();
     }
     a.replica.checkpoint().await.unwrap();
     let status = admin
-        .query_one("SELECT wal_status FROM pg_replication_slots WHERE slot_name = 'b'", &[])
+        .query_one(
+            "SELECT wal_status FROM pg_replication_slots WHERE slot_name = 'b'",
+            &[],
+        )
         .await
         .unwrap();
     assert_eq!(status.get::<_, String>(0), "lost");
     b.replica.start().await.unwrap();
     b.position().await;
-    assert_eq!(b.replica.follow(&a.upstream()).await.unwrap(), WalCompatibility::NeedsClone);
-    assert_eq!(b.replica.follow(&a.upstream()).await.unwrap(), WalCompatibility::NeedsClone, "and again");
+    assert_eq!(
+        b.replica.follow(&a.upstream()).await.unwrap(),
+        WalCompatibility::NeedsClone
+    );
+    assert_eq!(
+        b.replica.follow(&a.upstream()).await.unwrap(),
+        WalCompatibility::NeedsClone,
+        "and again"
+    );
     b.replica.copy_from(&a.upstream()).await.unwrap();
     assert!(archives(&b).is_empty(), "nothing had diverged");
     b.replica.start().await.unwrap();
@@ -254,7 +325,10 @@ async fn partial_copy_is_never_used() {
     for limit_ms in [0, 50, 200, 400] {
         let from = a.upstream();
         let copy = b.replica.copy_from(&from);
-        if timeout(Duration::from_millis(limit_ms), copy).await.is_err() {
+        if timeout(Duration::from_millis(limit_ms), copy)
+            .await
+            .is_err()
+        {
             assert_eq!(b.replica.data(), Data::Absent, "after {limit_ms} ms");
         }
     }
@@ -271,7 +345,9 @@ async fn partial_copy_is_never_used() {
     // A crash during a rewind or swap leaves the `broken` flag set.
     b.replica.stop_gracefully(TIMEOUT).await.unwrap();
     let state = b.replica.settings().dir.join("replica.json");
-    let text = fs::read_to_string(&state).unwrap().replace("\"broken\": false", "\"broken\": true");
+    let text = fs::read_to_string(&state)
+        .unwrap()
+        .replace("\"broken\": false", "\"broken\": true");
     fs::write(&state, text).unwrap();
     let mut same = settings(dir.path(), "b");
     same.address = b.replica.settings().address;

@@ -14,42 +14,84 @@ async fn serves_only_after_sync_set_is_confirmed() {
     let dir = temp_dir();
     let empty_set = set(1, &[]);
     let a = Node::primary(dir.path(), "a", &empty_set).await;
-    let Process::Primary { epoch, open, applied, position, .. } = a.replica.observe().await.unwrap() else {
+    let Process::Primary {
+        epoch,
+        open,
+        applied,
+        position,
+        ..
+    } = a.replica.observe().await.unwrap()
+    else {
         panic!("not a primary");
     };
     assert_eq!((epoch, open, applied), (Epoch(1), false, Some(empty_set)));
     assert_eq!(position.unwrap().timeline, 2, "timelines follow epochs");
     let rejected = a.connect().await.unwrap_err();
-    assert_eq!(rejected.code(), Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION), "closed");
+    assert_eq!(
+        rejected.code(),
+        Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION),
+        "closed"
+    );
 
     let b = Node::standby(dir.path(), "b", &a).await;
-    assert!(a.replica.set_sync(&set(1, &["c"])).await.is_err(), "c is not there to confirm");
+    assert!(
+        a.replica.set_sync(&set(1, &["c"])).await.is_err(),
+        "c is not there to confirm"
+    );
     let expected = set(1, &["b"]);
     a.replica.set_sync(&expected).await.unwrap();
     a.replica.open_admission().await.unwrap();
-    let Process::Primary { open: true, applied, standbys, .. } = a.replica.observe().await.unwrap() else {
+    let Process::Primary {
+        open: true,
+        applied,
+        standbys,
+        ..
+    } = a.replica.observe().await.unwrap()
+    else {
         panic!("not open");
     };
     assert_eq!(applied, Some(expected));
     assert!(standbys[&dc("b")].streaming);
 
     let client = a.connect().await.unwrap();
-    client.batch_execute("CREATE TABLE t (n int); INSERT INTO t VALUES (1)").await.unwrap();
-    client.batch_execute("SELECT dujiang.enter(1)").await.unwrap();
-    let stale = client.batch_execute("SELECT dujiang.enter(2)").await.unwrap_err();
+    client
+        .batch_execute("CREATE TABLE t (n int); INSERT INTO t VALUES (1)")
+        .await
+        .unwrap();
+    client
+        .batch_execute("SELECT dujiang.enter(1)")
+        .await
+        .unwrap();
+    let stale = client
+        .batch_execute("SELECT dujiang.enter(2)")
+        .await
+        .unwrap_err();
     assert_eq!(stale.code().unwrap().code(), "DJ001");
-    let weak =
-        client.batch_execute("SET synchronous_commit = local; SELECT dujiang.enter(1)").await.unwrap_err();
+    let weak = client
+        .batch_execute("SET synchronous_commit = local; SELECT dujiang.enter(1)")
+        .await
+        .unwrap_err();
     assert_eq!(weak.code().unwrap().code(), "DJ002");
     for forbidden in ["UPDATE dujiang.fence SET epoch = 9", "SELECT pg_promote()"] {
         let denied = client.batch_execute(forbidden).await.unwrap_err();
-        assert_eq!(denied.code(), Some(&SqlState::INSUFFICIENT_PRIVILEGE), "{forbidden}");
+        assert_eq!(
+            denied.code(),
+            Some(&SqlState::INSUFFICIENT_PRIVILEGE),
+            "{forbidden}"
+        );
     }
     a.replica.write_probe().await.unwrap();
     b.wait_for_replay(a.position().await.flushed).await;
     let on_standby = b.connect_as("dujiang").await.unwrap();
-    let stale = on_standby.batch_execute("SELECT dujiang.enter(1)").await.unwrap_err();
-    assert_eq!(stale.code().unwrap().code(), "DJ001", "the fence rejects a standby");
+    let stale = on_standby
+        .batch_execute("SELECT dujiang.enter(1)")
+        .await
+        .unwrap_err();
+    assert_eq!(
+        stale.code().unwrap().code(),
+        "DJ001",
+        "the fence rejects a standby"
+    );
 }
 
 #[tokio::test]
@@ -59,21 +101,37 @@ async fn commit_waits_for_sync_set() {
     a.replica.set_sync(&set(0, &[])).await.unwrap();
     a.replica.open_admission().await.unwrap();
     let client = a.connect().await.unwrap();
-    client.batch_execute("CREATE TABLE t (n int)").await.unwrap();
-    assert!(a.replica.set_sync(&set(1, &["b"])).await.is_err(), "b is not there");
+    client
+        .batch_execute("CREATE TABLE t (n int)")
+        .await
+        .unwrap();
+    assert!(
+        a.replica.set_sync(&set(1, &["b"])).await.is_err(),
+        "b is not there"
+    );
 
-    let waiting = tokio::spawn(async move { client.batch_execute("INSERT INTO t VALUES (1)").await });
+    let waiting =
+        tokio::spawn(async move { client.batch_execute("INSERT INTO t VALUES (1)").await });
     let admin = a.connect_as("dujiang").await.unwrap();
     let waits = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
     let deadline = tokio::time::Instant::now() + TIMEOUT;
     while admin.query_one(waits, &[]).await.unwrap().get::<_, i64>(0) == 0 {
-        assert!(!waiting.is_finished(), "acknowledged though no member has it");
-        assert!(tokio::time::Instant::now() < deadline, "the commit does not wait");
+        assert!(
+            !waiting.is_finished(),
+            "acknowledged though no member has it"
+        );
+        assert!(
+            tokio::time::Instant::now() < deadline,
+            "the commit does not wait"
+        );
     }
     // Sessions are terminated before the setting changes, so releasing the waiters acknowledges nothing.
     terminate_sessions(&admin).await;
     a.replica.set_sync(&set(0, &[])).await.unwrap();
-    assert!(waiting.await.unwrap().is_err(), "acknowledged without a second copy");
+    assert!(
+        waiting.await.unwrap().is_err(),
+        "acknowledged without a second copy"
+    );
 }
 
 #[tokio::test]
@@ -91,8 +149,14 @@ async fn switchover_loses_nothing() {
     a.replica.checkpoint().await.unwrap();
 
     a.replica.stop_gracefully(TIMEOUT).await.unwrap();
-    assert!(client.batch_execute("SELECT 1").await.is_err(), "no session survives");
-    let Process::Stopped { sealed: Some(sealed) } = a.replica.observe().await.unwrap() else {
+    assert!(
+        client.batch_execute("SELECT 1").await.is_err(),
+        "no session survives"
+    );
+    let Process::Stopped {
+        sealed: Some(sealed),
+    } = a.replica.observe().await.unwrap()
+    else {
         panic!("not sealed");
     };
     assert_eq!(sealed.timeline, 2);
@@ -112,9 +176,16 @@ async fn switchover_loses_nothing() {
     b.replica.set_sync(&set(1, &["a"])).await.unwrap();
     b.replica.open_admission().await.unwrap();
     let client = b.connect().await.unwrap();
-    let count: i64 = client.query_one("SELECT count(*) FROM t", &[]).await.unwrap().get(0);
+    let count: i64 = client
+        .query_one("SELECT count(*) FROM t", &[])
+        .await
+        .unwrap()
+        .get(0);
     assert_eq!(count, 1000);
-    client.batch_execute("INSERT INTO t VALUES (0)").await.unwrap();
+    client
+        .batch_execute("INSERT INTO t VALUES (0)")
+        .await
+        .unwrap();
     assert_eq!(b.position().await.timeline, 3);
 
     // Switch back with a gap in the epochs: the standby needs a history file for every skipped timeline.
@@ -142,32 +213,57 @@ async fn detached_standby_reports_flush_position() {
     a.replica.set_sync(&set(1, &["b"])).await.unwrap();
     a.replica.open_admission().await.unwrap();
     let client = a.connect().await.unwrap();
-    client.batch_execute("CREATE TABLE t (n int)").await.unwrap();
+    client
+        .batch_execute("CREATE TABLE t (n int)")
+        .await
+        .unwrap();
     b.wait_for_replay(a.position().await.flushed).await;
     let admin = b.connect_as("dujiang").await.unwrap();
-    admin.batch_execute("SELECT pg_wal_replay_pause()").await.unwrap();
+    admin
+        .batch_execute("SELECT pg_wal_replay_pause()")
+        .await
+        .unwrap();
     // Acknowledged means flushed on b, which cannot replay it.
-    client.batch_execute("INSERT INTO t SELECT generate_series(1, 1000)").await.unwrap();
+    client
+        .batch_execute("INSERT INTO t SELECT generate_series(1, 1000)")
+        .await
+        .unwrap();
     let committed = a.position().await;
     b.replica.detach().await.unwrap();
-    let Process::Standby { upstream: None, receiving: false, position: Some(position), replayed, .. } =
-        b.replica.observe().await.unwrap()
+    let Process::Standby {
+        upstream: None,
+        receiving: false,
+        position: Some(position),
+        replayed,
+        ..
+    } = b.replica.observe().await.unwrap()
     else {
         panic!("not detached");
     };
     assert_eq!(position.timeline, committed.timeline);
     assert!(replayed.unwrap() < position.flushed, "replay is paused");
     // Nothing arrives any more, whatever the primary writes.
-    let _ =
-        tokio::time::timeout(Duration::from_secs(1), client.batch_execute("INSERT INTO t VALUES (0)")).await;
+    let _ = tokio::time::timeout(
+        Duration::from_secs(1),
+        client.batch_execute("INSERT INTO t VALUES (0)"),
+    )
+    .await;
     assert!(a.position().await.flushed > position.flushed);
     let later: Position = b.position().await;
     assert_eq!(later, position);
-    admin.batch_execute("SELECT pg_wal_replay_resume()").await.unwrap();
+    admin
+        .batch_execute("SELECT pg_wal_replay_resume()")
+        .await
+        .unwrap();
     b.wait_for_replay(position.flushed).await;
     b.promote(2, &set(0, &[])).await;
-    let count =
-        b.connect_as("dujiang").await.unwrap().query_one("SELECT count(*) FROM t", &[]).await.unwrap();
+    let count = b
+        .connect_as("dujiang")
+        .await
+        .unwrap()
+        .query_one("SELECT count(*) FROM t", &[])
+        .await
+        .unwrap();
     assert_eq!(count.get::<_, i64>(0), 1000, "acknowledged rows survive");
 }
 
@@ -182,16 +278,37 @@ async fn adopts_running_primary() {
     let mut same = settings(dir.path(), "a");
     same.address = a.replica.settings().address;
     let again = Replica::open(same).await.unwrap();
-    assert_eq!(a.processes().first(), before.first(), "the server keeps running");
-    let Process::Primary { epoch: Epoch(1), open: true, .. } = again.observe().await.unwrap() else {
+    assert_eq!(
+        a.processes().first(),
+        before.first(),
+        "the server keeps running"
+    );
+    let Process::Primary {
+        epoch: Epoch(1),
+        open: true,
+        ..
+    } = again.observe().await.unwrap()
+    else {
         panic!("not adopted");
     };
-    assert_eq!((again.state().epoch_seen, again.state().primary_epoch), (Epoch(1), Some(Epoch(1))));
-    assert!(again.promote(Epoch(1), &set(0, &[])).await.is_err(), "an epoch allows one promotion");
+    assert_eq!(
+        (again.state().epoch_seen, again.state().primary_epoch),
+        (Epoch(1), Some(Epoch(1)))
+    );
+    assert!(
+        again.promote(Epoch(1), &set(0, &[])).await.is_err(),
+        "an epoch allows one promotion"
+    );
     again.stop_now().await.unwrap();
-    assert!(matches!(again.observe().await.unwrap(), Process::Stopped { sealed: None }));
+    assert!(matches!(
+        again.observe().await.unwrap(),
+        Process::Stopped { sealed: None }
+    ));
     assert!(a.processes().is_empty());
-    a.wait_for("the exit", |process| matches!(process, Process::Stopped { sealed: None })).await;
+    a.wait_for("the exit", |process| {
+        matches!(process, Process::Stopped { sealed: None })
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -13,13 +13,17 @@ use crate::support::{Node, temp_dir, wait_for};
 
 /// Files in `/dev/shm` that a server's processes have mapped.
 fn mapped(node: &Node) -> BTreeSet<String> {
-    let maps =
-        node.processes().into_iter().filter_map(|pid| procfs::process::Process::new(pid).ok()?.maps().ok());
+    let maps = node
+        .processes()
+        .into_iter()
+        .filter_map(|pid| procfs::process::Process::new(pid).ok()?.maps().ok());
     let paths = maps.flatten().filter_map(|map| match map.pathname {
         procfs::process::MMapPath::Path(path) => Some(path.display().to_string()),
         _ => None,
     });
-    paths.filter(|path| path.starts_with("/dev/shm/PostgreSQL.")).collect()
+    paths
+        .filter(|path| path.starts_with("/dev/shm/PostgreSQL."))
+        .collect()
 }
 
 async fn kill_server(node: &Node) {
@@ -27,7 +31,10 @@ async fn kill_server(node: &Node) {
         let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
     }
     wait_for("the exit of the server", || node.processes().is_empty()).await;
-    node.wait_for("the exit of its guard", |process| matches!(process, Process::Stopped { .. })).await;
+    node.wait_for("the exit of its guard", |process| {
+        matches!(process, Process::Stopped { .. })
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -43,7 +50,11 @@ async fn releases_memory_of_killed_server() {
     node.position().await;
 
     kill_server(&node).await;
-    assert_eq!(first.attachments().unwrap(), Some(0), "the segment has leaked");
+    assert_eq!(
+        first.attachments().unwrap(),
+        Some(0),
+        "the segment has leaked"
+    );
     // A restart in the same directory releases it.
     node.replica.start().await.unwrap();
     node.position().await;
@@ -54,7 +65,10 @@ async fn releases_memory_of_killed_server() {
     assert!(files.iter().any(|file| Path::new(file).exists()));
     release(&installation, &node.data());
     assert_eq!(second.attachments().unwrap(), None);
-    let left: Vec<&String> = files.iter().filter(|file| Path::new(file).exists()).collect();
+    let left: Vec<&String> = files
+        .iter()
+        .filter(|file| Path::new(file).exists())
+        .collect();
     assert!(left.is_empty(), "{left:?}");
 
     // The data is intact.

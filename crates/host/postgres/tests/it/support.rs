@@ -32,7 +32,10 @@ pub(crate) fn guard_program() -> PathBuf {
 
 /// A temporary directory that PostgreSQL's user can access.
 pub(crate) fn temp_dir() -> TempDir {
-    let dir = tempfile::Builder::new().prefix("dujiang-postgres-").tempdir().unwrap();
+    let dir = tempfile::Builder::new()
+        .prefix("dujiang-postgres-")
+        .tempdir()
+        .unwrap();
     fs::set_permissions(dir.path(), Permissions::from_mode(0o755)).unwrap();
     dir
 }
@@ -42,14 +45,19 @@ pub(crate) fn dc(name: &str) -> DcId {
 }
 
 pub(crate) fn set(need: u8, members: &[&str]) -> SyncSet {
-    SyncSet { members: members.iter().map(|name| dc(name)).collect::<BTreeSet<_>>(), required_acks: need }
+    SyncSet {
+        members: members.iter().map(|name| dc(name)).collect::<BTreeSet<_>>(),
+        required_acks: need,
+    }
 }
 
 pub(crate) fn settings(dir: &Path, name: &str) -> Settings {
     let database_identity = dir.join(name).join("postgres.pem");
     fs::create_dir_all(dir.join(name)).unwrap();
     let ca = TestCa::persisted_in(dir);
-    ca.bundle(&format!("dc/{name}/postgres")).write(&database_identity).unwrap();
+    ca.bundle(&format!("dc/{name}/postgres"))
+        .write(&database_identity)
+        .unwrap();
     Settings {
         has_sidecars: false,
         identity: ca.identity(&format!("dc/{name}/agent")),
@@ -67,7 +75,11 @@ pub(crate) fn settings(dir: &Path, name: &str) -> Settings {
         installation: Installation::find().unwrap(),
         guard: guard_program(),
         env: BTreeMap::new(),
-        tuning: Tuning { shared_buffers_mb: 16, wal_keep_mb: 32, slot_keep_mb: 64 },
+        tuning: Tuning {
+            shared_buffers_mb: 16,
+            wal_keep_mb: 32,
+            slot_keep_mb: 64,
+        },
         parameters: BTreeMap::new(),
     }
 }
@@ -83,7 +95,9 @@ impl Node {
     }
 
     pub(crate) async fn with(settings: Settings) -> Self {
-        Self { replica: Replica::open(settings).await.unwrap() }
+        Self {
+            replica: Replica::open(settings).await.unwrap(),
+        }
     }
 
     /// A replica that has become primary of epoch 1 and waits for `set`.
@@ -105,7 +119,10 @@ impl Node {
 
     pub(crate) fn upstream(&self) -> Upstream {
         let settings = self.replica.settings();
-        Upstream { dc: settings.dc.clone(), address: settings.address }
+        Upstream {
+            dc: settings.dc.clone(),
+            address: settings.address,
+        }
     }
 
     /// The CA shared by all nodes of the test.
@@ -133,34 +150,61 @@ impl Node {
             }
         };
         assert_eq!(compatibility, WalCompatibility::Compatible);
-        self.wait_for("streaming", |process| matches!(process, Process::Standby { streaming: true, .. }))
-            .await;
+        self.wait_for("streaming", |process| {
+            matches!(
+                process,
+                Process::Standby {
+                    streaming: true,
+                    ..
+                }
+            )
+        })
+        .await;
     }
 
     /// Waits until the observed server state satisfies the condition.
-    pub(crate) async fn wait_for(&self, what: &str, expected: impl Fn(&Process) -> bool) -> Process {
+    pub(crate) async fn wait_for(
+        &self,
+        what: &str,
+        expected: impl Fn(&Process) -> bool,
+    ) -> Process {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let process = self.replica.observe().await.unwrap();
             if expected(&process) {
                 return process;
             }
-            assert!(Instant::now() < deadline, "timed out waiting for {what}: {process:?}");
+            assert!(
+                Instant::now() < deadline,
+                "timed out waiting for {what}: {process:?}"
+            );
             sleep(Duration::from_millis(1)).await;
         }
     }
 
     /// Waits until the end of the WAL is known.
     pub(crate) async fn position(&self) -> Position {
-        match self.wait_for("a position", |p| position_of(p).is_some()).await {
-            Process::Standby { position: Some(position), .. }
-            | Process::Primary { position: Some(position), .. } => position,
+        match self
+            .wait_for("a position", |p| position_of(p).is_some())
+            .await
+        {
+            Process::Standby {
+                position: Some(position),
+                ..
+            }
+            | Process::Primary {
+                position: Some(position),
+                ..
+            } => position,
             _ => unreachable!(),
         }
     }
 
     pub(crate) async fn wait_for_flush(&self, to: Lsn) {
-        self.wait_for("log", |process| position_of(process).is_some_and(|at| at.flushed >= to)).await;
+        self.wait_for("log", |process| {
+            position_of(process).is_some_and(|at| at.flushed >= to)
+        })
+        .await;
     }
 
     pub(crate) async fn wait_for_replay(&self, to: Lsn) {
@@ -179,8 +223,14 @@ impl Node {
     pub(crate) async fn connect_as(&self, role: &str) -> Result<Client, tokio_postgres::Error> {
         let settings = self.replica.settings();
         let mut config = tokio_postgres::Config::new();
-        config.host(settings.address.ip().to_string()).port(settings.address.port()).user(role).dbname("app");
-        config.password(settings.secret.password(&settings.unit, role)).connect_timeout(TIMEOUT);
+        config
+            .host(settings.address.ip().to_string())
+            .port(settings.address.port())
+            .user(role)
+            .dbname("app");
+        config
+            .password(settings.secret.password(&settings.unit, role))
+            .connect_timeout(TIMEOUT);
         let path = match role {
             "dujiang" => "agent".to_owned(),
             "dujiang_replication" => "postgres".to_owned(),
@@ -209,11 +259,18 @@ impl Drop for Node {
         let record = settings.run.join(format!("guard-{}.json", settings.unit));
         let record: Option<dujiang_service::process::Record> =
             dujiang_service::files::read_json(&record).unwrap_or_default();
-        let guard = record
-            .filter(|r| dujiang_service::proc::stat(r.pid).is_ok_and(|s| s.start_ticks == r.start_ticks));
-        for pid in self.processes().into_iter().chain(guard.map(|guard| guard.pid)) {
-            let _ =
-                nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGKILL);
+        let guard = record.filter(|r| {
+            dujiang_service::proc::stat(r.pid).is_ok_and(|s| s.start_ticks == r.start_ticks)
+        });
+        for pid in self
+            .processes()
+            .into_iter()
+            .chain(guard.map(|guard| guard.pid))
+        {
+            let _ = nix::sys::signal::kill(
+                nix::unistd::Pid::from_raw(pid),
+                nix::sys::signal::Signal::SIGKILL,
+            );
         }
         let deadline = std::time::Instant::now() + TIMEOUT;
         while !self.processes().is_empty() && std::time::Instant::now() < deadline {

@@ -23,7 +23,10 @@ async fn pair(dir: &tempfile::TempDir) -> (Node, Node, Renewal) {
     a.replica.set_sync(&set(1, &["b"])).await.unwrap();
     a.replica.open_admission().await.unwrap();
     let client = a.connect().await.unwrap();
-    client.batch_execute("CREATE TABLE t (n int); INSERT INTO t VALUES (1)").await.unwrap();
+    client
+        .batch_execute("CREATE TABLE t (n int); INSERT INTO t VALUES (1)")
+        .await
+        .unwrap();
     (a, b, lease)
 }
 
@@ -45,7 +48,9 @@ impl Snapshot {
     async fn of(node: &Node) -> Self {
         let names = |dir: PathBuf| {
             let entries = fs::read_dir(dir).unwrap().flatten();
-            let mut names: Vec<String> = entries.map(|e| e.file_name().into_string().unwrap()).collect();
+            let mut names: Vec<String> = entries
+                .map(|e| e.file_name().into_string().unwrap())
+                .collect();
             names.sort();
             names
         };
@@ -85,14 +90,19 @@ async fn promotes_copy_without_side_effects() {
     let writer = tokio::spawn(async move {
         let mut count = 0_i64;
         while stopped.try_recv().is_err() {
-            client.batch_execute("INSERT INTO t VALUES (2)").await.unwrap();
+            client
+                .batch_execute("INSERT INTO t VALUES (2)")
+                .await
+                .unwrap();
             count += 1;
         }
         count
     });
     let steps = std::sync::Mutex::new(Vec::new());
     let progress = |what: &str| steps.lock().unwrap().push(what.to_owned());
-    let promoted = promote_copy(b.replica.settings(), Epoch(4), pending(), progress).await.unwrap();
+    let promoted = promote_copy(b.replica.settings(), Epoch(4), pending(), progress)
+        .await
+        .unwrap();
     stop.send(()).unwrap();
     let acknowledged = writer.await.unwrap();
     assert!(acknowledged > 0);
@@ -101,19 +111,39 @@ async fn promotes_copy_without_side_effects() {
     assert_eq!(steps.into_inner().unwrap().len(), 4);
     assert!(!copy_dir(&b).exists());
 
-    assert_eq!((Snapshot::of(&a).await, Snapshot::of(&b).await), (a_before, b_before));
-    let Process::Standby { streaming: true, .. } = b.replica.observe().await.unwrap() else {
+    assert_eq!(
+        (Snapshot::of(&a).await, Snapshot::of(&b).await),
+        (a_before, b_before)
+    );
+    let Process::Standby {
+        streaming: true, ..
+    } = b.replica.observe().await.unwrap()
+    else {
         panic!("it does not stream any more")
     };
     b.wait_for_replay(a.position().await.flushed).await;
     let count = "SELECT count(*) FROM t WHERE n = 2";
-    let row = b.connect_as("dujiang").await.unwrap().query_one(count, &[]).await.unwrap();
+    let row = b
+        .connect_as("dujiang")
+        .await
+        .unwrap()
+        .query_one(count, &[])
+        .await
+        .unwrap();
     assert_eq!(row.get::<_, i64>(0), acknowledged);
     let fence = "SELECT epoch FROM dujiang.fence";
-    let fence = b.connect_as("dujiang").await.unwrap().query_one(fence, &[]).await.unwrap();
+    let fence = b
+        .connect_as("dujiang")
+        .await
+        .unwrap()
+        .query_one(fence, &[])
+        .await
+        .unwrap();
     assert_eq!(fence.get::<_, i64>(0), 1, "only the copy's fence changed");
     // The test is repeatable.
-    promote_copy(b.replica.settings(), Epoch(2), pending(), |_| {}).await.unwrap();
+    promote_copy(b.replica.settings(), Epoch(2), pending(), |_| {})
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
@@ -148,15 +178,28 @@ async fn next_agent_removes_orphaned_copy() {
     let (a, b, _lease) = Box::pin(pair(&dir)).await;
     let before = Snapshot::of(&b).await;
     for trigger in ["pgdata.new", "pgdata/.s.PGSQL"] {
-        let scenario = Scenario::TestPromotion { replica: ReplicaRef::new(&b, dir.path()) };
-        let mut agent = FakeAgent::spawn(&scenario, &dir.path().join("fake-agent.log"), &BTreeMap::new());
+        let scenario = Scenario::TestPromotion {
+            replica: ReplicaRef::new(&b, dir.path()),
+        };
+        let mut agent = FakeAgent::spawn(
+            &scenario,
+            &dir.path().join("fake-agent.log"),
+            &BTreeMap::new(),
+        );
         let socket = format!("{trigger}.{}", b.replica.settings().address.port());
         let path = copy_dir(&b);
-        wait_for("the middle", || path.join(trigger).exists() || path.join(&socket).exists()).await;
+        wait_for("the middle", || {
+            path.join(trigger).exists() || path.join(&socket).exists()
+        })
+        .await;
         agent.kill();
         let memory = Segment::of(&path.join("pgdata"));
         let remaining: Vec<i32> = proc::processes_in(&path.join("pgdata")).unwrap();
-        assert_eq!(remaining.is_empty(), trigger.starts_with("pgdata.new"), "{trigger}: {remaining:?}");
+        assert_eq!(
+            remaining.is_empty(),
+            trigger.starts_with("pgdata.new"),
+            "{trigger}: {remaining:?}"
+        );
         assert_eq!(remaining.is_empty(), memory.is_none(), "{trigger}");
 
         clean_up(b.replica.settings()).await.unwrap();
@@ -166,9 +209,18 @@ async fn next_agent_removes_orphaned_copy() {
             None,
             "shared memory is left over"
         );
-        wait_for("the exit of the copy", || remaining.iter().all(|pid| !is_alive(*pid))).await;
+        wait_for("the exit of the copy", || {
+            remaining.iter().all(|pid| !is_alive(*pid))
+        })
+        .await;
         let marker = format!("DUJIANG_RECORD={}", path.join("tool").display());
-        let orphans = || proc::pids().unwrap().into_iter().filter(|pid| proc::has_env(*pid, &marker)).count();
+        let orphans = || {
+            proc::pids()
+                .unwrap()
+                .into_iter()
+                .filter(|pid| proc::has_env(*pid, &marker))
+                .count()
+        };
         wait_for("the exit of pg_basebackup", || orphans() == 0).await;
     }
     assert_eq!(Snapshot::of(&b).await, before);
@@ -180,7 +232,13 @@ async fn fails_if_standby_is_stopped() {
     let dir = temp_dir();
     let (_a, b, _lease) = Box::pin(pair(&dir)).await;
     b.replica.stop_now().await.unwrap();
-    let failed = promote_copy(b.replica.settings(), Epoch(2), pending(), |_| {}).await.unwrap_err();
-    assert!(failed.chain().contains("pg_basebackup"), "{}", failed.chain());
+    let failed = promote_copy(b.replica.settings(), Epoch(2), pending(), |_| {})
+        .await
+        .unwrap_err();
+    assert!(
+        failed.chain().contains("pg_basebackup"),
+        "{}",
+        failed.chain()
+    );
     assert!(!copy_dir(&b).exists());
 }

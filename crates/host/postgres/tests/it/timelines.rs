@@ -13,12 +13,20 @@ use crate::fixtures::{Renewal, TTL_LONG_MS, primary, promote};
 use crate::support::{Node, TIMEOUT, set, temp_dir};
 
 async fn write(node: &Node, sql: &str) {
-    node.connect_as("dujiang").await.unwrap().batch_execute(sql).await.unwrap();
+    node.connect_as("dujiang")
+        .await
+        .unwrap()
+        .batch_execute(sql)
+        .await
+        .unwrap();
 }
 
 async fn rows(node: &Node) -> Vec<String> {
     let client = node.connect_as("dujiang").await.unwrap();
-    let rows = client.query("SELECT note FROM t ORDER BY note", &[]).await.unwrap();
+    let rows = client
+        .query("SELECT note FROM t ORDER BY note", &[])
+        .await
+        .unwrap();
     rows.iter().map(|row| row.get(0)).collect()
 }
 
@@ -32,7 +40,10 @@ async fn promote_async(node: &Node, epoch: u64) -> Renewal {
 /// Shuts a primary down cleanly and detaches the standbys once they have all its WAL.
 async fn seal(from: &Node, standbys: &[&Node]) {
     from.replica.stop_gracefully(TIMEOUT).await.unwrap();
-    let Process::Stopped { sealed: Some(sealed) } = from.replica.observe().await.unwrap() else {
+    let Process::Stopped {
+        sealed: Some(sealed),
+    } = from.replica.observe().await.unwrap()
+    else {
         panic!("not sealed");
     };
     for standby in standbys {
@@ -58,8 +69,15 @@ async fn switch_over(from: &Node, to: &Node, epoch: u64) -> Renewal {
 async fn detached_standbys(dir: &Path) -> (Node, Node) {
     let (a, _lease) = primary(dir, "a", &set(0, &[])).await;
     a.replica.set_sync(&set(0, &[])).await.unwrap();
-    write(&a, "CREATE TABLE t (note text); INSERT INTO t VALUES ('common')").await;
-    let (b, c) = (Node::standby(dir, "b", &a).await, Node::standby(dir, "c", &a).await);
+    write(
+        &a,
+        "CREATE TABLE t (note text); INSERT INTO t VALUES ('common')",
+    )
+    .await;
+    let (b, c) = (
+        Node::standby(dir, "b", &a).await,
+        Node::standby(dir, "c", &a).await,
+    );
     seal(&a, &[&b, &c]).await;
     (b, c)
 }
@@ -75,7 +93,13 @@ async fn assert_replicates(standby: &Node, to: &Node) {
 async fn slots(node: &Node) -> Vec<(String, bool)> {
     let client = node.connect_as("dujiang").await.unwrap();
     let sql = "SELECT slot_name::text, active FROM pg_replication_slots ORDER BY 1";
-    client.query(sql, &[]).await.unwrap().iter().map(|row| (row.get(0), row.get(1))).collect()
+    client
+        .query(sql, &[])
+        .await
+        .unwrap()
+        .iter()
+        .map(|row| (row.get(0), row.get(1)))
+        .collect()
 }
 
 async fn wait_for_slots(node: &Node, expected: impl Fn(&str, bool) -> bool) {
@@ -92,7 +116,9 @@ async fn wait_for_slots(node: &Node, expected: impl Fn(&str, bool) -> bool) {
 
 fn histories(data: &Path) -> Vec<String> {
     let names = fs::read_dir(data.join("pg_wal")).unwrap().flatten();
-    let mut names: Vec<String> = names.filter_map(|entry| entry.file_name().into_string().ok()).collect();
+    let mut names: Vec<String> = names
+        .filter_map(|entry| entry.file_name().into_string().ok())
+        .collect();
     names.retain(|name| name.ends_with(".history"));
     names.sort();
     names
@@ -112,8 +138,12 @@ async fn abandoned_timeline_requires_clone() {
     let segment = wal::segment(dujiang_api::Lsn(end.flushed.0 - 1));
     let named = |timeline: u32| pg_wal.join(format!("{timeline:08X}{segment}"));
     fs::copy(named(end.timeline), named(3)).unwrap();
-    let mut history = fs::read_to_string(pg_wal.join(format!("{:08X}.history", end.timeline))).unwrap();
-    let line = format!("{}\t{}\tno recovery target specified\n", end.timeline, end.flushed);
+    let mut history =
+        fs::read_to_string(pg_wal.join(format!("{:08X}.history", end.timeline))).unwrap();
+    let line = format!(
+        "{}\t{}\tno recovery target specified\n",
+        end.timeline, end.flushed
+    );
     history.push_str(&line);
     fs::write(pg_wal.join("00000003.history"), history).unwrap();
     for path in [named(3), pg_wal.join("00000003.history")] {
@@ -123,7 +153,10 @@ async fn abandoned_timeline_requires_clone() {
     assert_eq!(c.position().await, end, "the WAL is unchanged");
 
     let _lease = promote_async(&b, 3).await;
-    assert_eq!(c.replica.follow(&b.upstream()).await.unwrap(), WalCompatibility::NeedsClone);
+    assert_eq!(
+        c.replica.follow(&b.upstream()).await.unwrap(),
+        WalCompatibility::NeedsClone
+    );
     c.replica.copy_from(&b.upstream()).await.unwrap();
     c.replica.start().await.unwrap();
     c.follow(&b).await;
@@ -146,8 +179,15 @@ async fn follow_past_torn_record() -> bool {
     let dir = temp_dir();
     let (a, lease) = primary(dir.path(), "a", &set(0, &[])).await;
     a.replica.set_sync(&set(0, &[])).await.unwrap();
-    write(&a, "CREATE TABLE t (note text); INSERT INTO t VALUES ('common')").await;
-    let (b, c) = (Node::standby(dir.path(), "b", &a).await, Node::standby(dir.path(), "c", &a).await);
+    write(
+        &a,
+        "CREATE TABLE t (note text); INSERT INTO t VALUES ('common')",
+    )
+    .await;
+    let (b, c) = (
+        Node::standby(dir.path(), "b", &a).await,
+        Node::standby(dir.path(), "c", &a).await,
+    );
     // The pages that are full are flushed at once, the last one after ten seconds.
     let client = a.connect_as("dujiang").await.unwrap();
     for sql in [
@@ -205,10 +245,17 @@ fn write_partial_segment(node: &Node, end: Position, timeline: u32) {
     let named = |timeline: u32| pg_wal.join(format!("{timeline:08X}{segment}"));
     let mut text = fs::read(named(end.timeline)).unwrap();
     let received = usize::try_from(last % wal::SEGMENT_BYTES / 8192 * 8192).unwrap();
-    assert!(received > 0, "the WAL must extend past the segment's first page");
+    assert!(
+        received > 0,
+        "the WAL must extend past the segment's first page"
+    );
     text[received..].fill(0);
     fs::write(named(timeline), text).unwrap();
-    node.replica.settings().installation.chown(&named(timeline)).unwrap();
+    node.replica
+        .settings()
+        .installation
+        .chown(&named(timeline))
+        .unwrap();
     write_history(node, end, timeline);
 }
 
@@ -218,7 +265,11 @@ async fn start_removes_partial_segment() {
     let dir = temp_dir();
     let (a, lease) = primary(dir.path(), "a", &set(0, &[])).await;
     a.replica.set_sync(&set(0, &[])).await.unwrap();
-    write(&a, "CREATE TABLE t (note text); INSERT INTO t VALUES ('kept')").await;
+    write(
+        &a,
+        "CREATE TABLE t (note text); INSERT INTO t VALUES ('kept')",
+    )
+    .await;
     let b = Node::standby(dir.path(), "b", &a).await;
     write(&a, FILL_WAL).await;
     seal(&a, &[&b]).await;
@@ -227,11 +278,21 @@ async fn start_removes_partial_segment() {
     b.replica.stop_now().await.unwrap();
     write_partial_segment(&b, end, 3);
     // A later timeline has only a history file.
-    write_history(&b, Position { timeline: 3, flushed: dujiang_api::Lsn(end.flushed.0 + 64) }, 4);
+    write_history(
+        &b,
+        Position {
+            timeline: 3,
+            flushed: dujiang_api::Lsn(end.flushed.0 + 64),
+        },
+        4,
+    );
     b.replica.start().await.unwrap();
     assert_eq!(b.position().await, end);
     let segment = wal::segment(dujiang_api::Lsn(end.flushed.0 - 1));
-    assert!(!b.data().join(format!("pg_wal/00000003{segment}")).exists(), "the partial segment remains");
+    assert!(
+        !b.data().join(format!("pg_wal/00000003{segment}")).exists(),
+        "the partial segment remains"
+    );
     let _lease = promote_async(&b, 4).await;
     assert_eq!(rows(&b).await, ["kept"]);
 }
@@ -242,7 +303,11 @@ async fn detach_restarts_on_partial_segment() {
     let dir = temp_dir();
     let (a, lease) = primary(dir.path(), "a", &set(0, &[])).await;
     a.replica.set_sync(&set(0, &[])).await.unwrap();
-    write(&a, "CREATE TABLE t (note text); INSERT INTO t VALUES ('kept')").await;
+    write(
+        &a,
+        "CREATE TABLE t (note text); INSERT INTO t VALUES ('kept')",
+    )
+    .await;
     let b = Node::standby(dir.path(), "b", &a).await;
     write(&a, FILL_WAL).await;
     seal(&a, &[&b]).await;
@@ -250,7 +315,10 @@ async fn detach_restarts_on_partial_segment() {
     let end = b.position().await;
     write_partial_segment(&b, end, 3);
     b.replica.detach().await.unwrap();
-    assert!(matches!(b.replica.observe().await.unwrap(), Process::Stopped { .. }), "it was stopped");
+    assert!(
+        matches!(b.replica.observe().await.unwrap(), Process::Stopped { .. }),
+        "it was stopped"
+    );
     b.replica.start().await.unwrap();
     assert_eq!(b.position().await, end);
     b.replica.detach().await.unwrap();
@@ -262,10 +330,21 @@ async fn detach_restarts_on_partial_segment() {
 fn write_history(node: &Node, end: Position, timeline: u32) {
     let pg_wal = node.data().join("pg_wal");
     let history = pg_wal.join(format!("{timeline:08X}.history"));
-    let before = fs::read_to_string(pg_wal.join(format!("{:08X}.history", end.timeline))).unwrap_or_default();
-    fs::write(&history, format!("{before}{}\t{}\tno recovery target specified\n", end.timeline, end.flushed))
+    let before = fs::read_to_string(pg_wal.join(format!("{:08X}.history", end.timeline)))
+        .unwrap_or_default();
+    fs::write(
+        &history,
+        format!(
+            "{before}{}\t{}\tno recovery target specified\n",
+            end.timeline, end.flushed
+        ),
+    )
+    .unwrap();
+    node.replica
+        .settings()
+        .installation
+        .chown(&history)
         .unwrap();
-    node.replica.settings().installation.chown(&history).unwrap();
 }
 
 /// By default PostgreSQL would name the timeline without WAL as its parent, and lagging standbys would wait
@@ -275,8 +354,15 @@ async fn promotion_skips_timeline_without_wal() {
     let dir = temp_dir();
     let (a, lease) = primary(dir.path(), "a", &set(0, &[])).await;
     a.replica.set_sync(&set(0, &[])).await.unwrap();
-    write(&a, "CREATE TABLE t (note text); INSERT INTO t VALUES ('common')").await;
-    let (b, c) = (Node::standby(dir.path(), "b", &a).await, Node::standby(dir.path(), "c", &a).await);
+    write(
+        &a,
+        "CREATE TABLE t (note text); INSERT INTO t VALUES ('common')",
+    )
+    .await;
+    let (b, c) = (
+        Node::standby(dir.path(), "b", &a).await,
+        Node::standby(dir.path(), "c", &a).await,
+    );
     c.wait_for_replay(a.position().await.flushed).await;
     c.replica.detach().await.unwrap();
     write(&a, "INSERT INTO t VALUES ('only b')").await;
@@ -284,10 +370,16 @@ async fn promotion_skips_timeline_without_wal() {
     drop(lease);
     let end = b.position().await;
     // The timeline forked later, in WAL that only the crashed primary had.
-    let begins = Position { flushed: dujiang_api::Lsn(end.flushed.0 + 64), ..end };
+    let begins = Position {
+        flushed: dujiang_api::Lsn(end.flushed.0 + 64),
+        ..end
+    };
     write_history(&b, begins, 3);
     b.replica.detach().await.unwrap();
-    assert!(matches!(b.replica.observe().await.unwrap(), Process::Stopped { .. }), "it was stopped");
+    assert!(
+        matches!(b.replica.observe().await.unwrap(), Process::Stopped { .. }),
+        "it was stopped"
+    );
     b.replica.start().await.unwrap();
     assert_eq!(b.position().await, end);
     b.replica.detach().await.unwrap();
@@ -312,10 +404,19 @@ async fn follow_clears_recovery_target() {
     write_history(&c, end, 3);
     c.replica.detach().await.unwrap();
     c.replica.start().await.unwrap();
-    assert_eq!((c.position().await, c.replica.state().target_timeline), (end, Some(end.timeline)));
+    assert_eq!(
+        (c.position().await, c.replica.state().target_timeline),
+        (end, Some(end.timeline))
+    );
     c.follow(&b).await;
     assert_replicates(&c, &b).await;
-    assert_eq!((c.position().await.timeline, c.replica.state().target_timeline), (3, None));
+    assert_eq!(
+        (
+            c.position().await.timeline,
+            c.replica.state().target_timeline
+        ),
+        (3, None)
+    );
 }
 
 /// PostgreSQL would request the abandoned timeline's WAL from the new primary forever.
@@ -327,7 +428,10 @@ async fn follow_removes_abandoned_history() {
     write_history(&c, end, 3);
     c.replica.detach().await.unwrap();
     c.replica.start().await.unwrap();
-    assert_eq!((c.position().await, c.replica.state().target_timeline), (end, Some(end.timeline)));
+    assert_eq!(
+        (c.position().await, c.replica.state().target_timeline),
+        (end, Some(end.timeline))
+    );
     let _lease = promote_async(&b, 3).await;
     assert_eq!(b.position().await.timeline, 4);
     c.follow(&b).await;
@@ -340,7 +444,11 @@ async fn independent_promotions_have_distinct_timelines() {
     let dir = temp_dir();
     let (a, _lease) = primary(dir.path(), "a", &set(0, &[])).await;
     a.replica.set_sync(&set(0, &[])).await.unwrap();
-    write(&a, "CREATE TABLE t (note text); INSERT INTO t VALUES ('common')").await;
+    write(
+        &a,
+        "CREATE TABLE t (note text); INSERT INTO t VALUES ('common')",
+    )
+    .await;
     let b = Node::standby(dir.path(), "b", &a).await;
     let c = Node::standby(dir.path(), "c", &a).await;
     // A clean shutdown is needed: even reads write WAL (hint bits with checksums), which an immediate stop
@@ -362,7 +470,10 @@ async fn independent_promotions_have_distinct_timelines() {
     b.replica.stop_now().await.unwrap();
     b.replica.start().await.unwrap();
     b.position().await;
-    assert_eq!(b.replica.check_upstream(&c.upstream()).await.unwrap(), WalCompatibility::Diverged);
+    assert_eq!(
+        b.replica.check_upstream(&c.upstream()).await.unwrap(),
+        WalCompatibility::Diverged
+    );
     b.replica.rewind(&c.upstream()).await.unwrap();
     b.replica.start().await.unwrap();
     b.follow(&c).await;
@@ -388,7 +499,11 @@ async fn follows_through_three_missed_epochs() {
     let dir = temp_dir();
     let (a, a_lease) = primary(dir.path(), "a", &set(0, &[])).await;
     a.replica.set_sync(&set(0, &[])).await.unwrap();
-    write(&a, "CREATE TABLE t (note text); INSERT INTO t VALUES ('epoch 1')").await;
+    write(
+        &a,
+        "CREATE TABLE t (note text); INSERT INTO t VALUES ('epoch 1')",
+    )
+    .await;
     let b = Node::standby(dir.path(), "b", &a).await;
     let c = Node::standby(dir.path(), "c", &a).await;
     c.wait_for_replay(a.position().await.flushed).await;
@@ -421,7 +536,11 @@ async fn start_removes_unused_placeholders() {
     let dir = temp_dir();
     let (a, _lease) = primary(dir.path(), "a", &set(0, &[])).await;
     a.replica.set_sync(&set(0, &[])).await.unwrap();
-    write(&a, "CREATE TABLE t (note text); INSERT INTO t VALUES ('kept')").await;
+    write(
+        &a,
+        "CREATE TABLE t (note text); INSERT INTO t VALUES ('kept')",
+    )
+    .await;
     let b = Node::standby(dir.path(), "b", &a).await;
     b.wait_for_replay(a.position().await.flushed).await;
     b.replica.detach().await.unwrap();
@@ -444,7 +563,11 @@ async fn active_slot_does_not_block_follow() {
     let dir = temp_dir();
     let (a, _lease) = primary(dir.path(), "a", &set(0, &[])).await;
     a.replica.set_sync(&set(0, &[])).await.unwrap();
-    write(&a, "CREATE TABLE t (note text); INSERT INTO t VALUES ('epoch 1')").await;
+    write(
+        &a,
+        "CREATE TABLE t (note text); INSERT INTO t VALUES ('epoch 1')",
+    )
+    .await;
     let b = Node::standby(dir.path(), "b", &a).await;
     let c = Node::standby(dir.path(), "c", &a).await;
     seal(&a, &[&b]).await;
@@ -470,20 +593,36 @@ async fn resumes_interrupted_follow() {
     let dir = temp_dir();
     let (a, _lease) = primary(dir.path(), "a", &set(0, &[])).await;
     a.replica.set_sync(&set(0, &[])).await.unwrap();
-    write(&a, "CREATE TABLE t (note text); INSERT INTO t VALUES ('before')").await;
+    write(
+        &a,
+        "CREATE TABLE t (note text); INSERT INTO t VALUES ('before')",
+    )
+    .await;
     let b = Node::standby(dir.path(), "b", &a).await;
     let conf = b.replica.settings().dir.join("conf/postgresql.conf");
     let text = fs::read_to_string(&conf).unwrap();
-    let without = text.lines().filter(|line| !line.starts_with("primary_conninfo"));
+    let without = text
+        .lines()
+        .filter(|line| !line.starts_with("primary_conninfo"));
     fs::write(&conf, without.collect::<Vec<_>>().join("\n")).unwrap();
     write(&b, "SELECT pg_reload_conf()").await;
     b.wait_for("the end of streaming", |p| {
-        matches!(p, Process::Standby { streaming: false, receiving: false, .. })
+        matches!(
+            p,
+            Process::Standby {
+                streaming: false,
+                receiving: false,
+                ..
+            }
+        )
     })
     .await;
     write(&a, "INSERT INTO t VALUES ('later')").await;
 
-    assert_eq!(b.replica.resume_following(&a.upstream()).await.unwrap(), WalCompatibility::Compatible);
+    assert_eq!(
+        b.replica.resume_following(&a.upstream()).await.unwrap(),
+        WalCompatibility::Compatible
+    );
     b.wait_for_replay(a.position().await.flushed).await;
     assert_eq!(rows(&b).await, ["before", "later"]);
 }

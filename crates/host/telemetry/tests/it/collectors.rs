@@ -14,13 +14,22 @@ async fn replicates_metrics_and_alerts_on_outage() {
     let (a, b) = (fixture.start(0), fixture.start(1));
     // One series is scraped locally; the other arrives by remote write.
     for dc in ["a", "b"] {
-        let result = fixture.wait_for_series(0, &format!(r#"node_load1{{dc="{dc}"}}"#)).await;
+        let result = fixture
+            .wait_for_series(0, &format!(r#"node_load1{{dc="{dc}"}}"#))
+            .await;
         assert_eq!(result.len(), 1, "once: {result:?}");
-        assert_eq!(result[0]["metric"].get("process"), None, "host metrics have no process label");
+        assert_eq!(
+            result[0]["metric"].get("process"),
+            None,
+            "host metrics have no process label"
+        );
     }
     assert_eq!(
         fixture
-            .wait_for_series(0, r#"process_cpu_seconds_total{dc="b",process="prometheus",name="prometheus"}"#)
+            .wait_for_series(
+                0,
+                r#"process_cpu_seconds_total{dc="b",process="prometheus",name="prometheus"}"#
+            )
             .await
             .len(),
         1
@@ -28,18 +37,36 @@ async fn replicates_metrics_and_alerts_on_outage() {
     // The surviving data center detects the outage and retains the replicated samples.
     b.stop().await;
     assert_eq!(fixture.pid(1, "prometheus"), None);
-    fixture.wait_for_series(0, r#"max by (target_dc) (up{job="datacenters",target_dc="b"}) == 0"#).await;
-    assert!(!fixture.query(0, r#"count_over_time(node_load1{dc="b"}[1h])"#).await.is_empty());
+    fixture
+        .wait_for_series(
+            0,
+            r#"max by (target_dc) (up{job="datacenters",target_dc="b"}) == 0"#,
+        )
+        .await;
+    assert!(
+        !fixture
+            .query(0, r#"count_over_time(node_load1{dc="b"}[1h])"#)
+            .await
+            .is_empty()
+    );
     // The critical alert reaches the webhook with its runbook.
     let notification = fixture.wait_for_webhook("DataCenterUnreachable").await;
     assert_eq!(notification["labels"]["target_dc"], "b");
-    assert_eq!(notification["annotations"]["runbook_url"], "docs/runbooks/DataCenterUnreachable.md");
+    assert_eq!(
+        notification["annotations"]["runbook_url"],
+        "docs/runbooks/DataCenterUnreachable.md"
+    );
     // The heartbeat is delivered but not listed.
     fixture.wait_for_webhook("Heartbeat").await;
-    let listed =
-        fixture.client("control").get(format!("https://{}/api/v2/alerts?active=true", fixture.address(0)));
+    let listed = fixture.client("control").get(format!(
+        "https://{}/api/v2/alerts?active=true",
+        fixture.address(0)
+    ));
     let listed: Vec<Value> = listed.send().await.unwrap().json().await.unwrap();
-    let names: Vec<&Value> = listed.iter().map(|alert| &alert["labels"]["alertname"]).collect();
+    let names: Vec<&Value> = listed
+        .iter()
+        .map(|alert| &alert["labels"]["alertname"])
+        .collect();
     assert!(
         names.contains(&&json!("DataCenterUnreachable")) && !names.contains(&&json!("Heartbeat")),
         "{names:?}"
@@ -72,25 +99,55 @@ async fn authorizes_reads_and_remote_write() {
     let base = format!("https://{}/api/v1", fixture.address(0));
     let status = async |subject: &str, method: &str, path: &str| {
         let method = method.parse().unwrap();
-        let response = fixture.client(subject).request(method, format!("{base}/{path}")).send().await;
+        let response = fixture
+            .client(subject)
+            .request(method, format!("{base}/{path}"))
+            .send()
+            .await;
         response.unwrap().status()
     };
-    for path in
-        ["labels", "label/dc/values", "series?match[]=up", "metadata", "rules", "alerts", "status/buildinfo"]
-    {
-        assert_eq!(status("dc/b/control", "GET", path).await, StatusCode::OK, "{path}");
+    for path in [
+        "labels",
+        "label/dc/values",
+        "series?match[]=up",
+        "metadata",
+        "rules",
+        "alerts",
+        "status/buildinfo",
+    ] {
+        assert_eq!(
+            status("dc/b/control", "GET", path).await,
+            StatusCode::OK,
+            "{path}"
+        );
     }
-    assert_eq!(status("operator/li", "GET", "query?query=1%2B").await, StatusCode::BAD_REQUEST);
-    assert_eq!(status("operator/li", "GET", "status/config").await, StatusCode::NOT_FOUND);
+    assert_eq!(
+        status("operator/li", "GET", "query?query=1%2B").await,
+        StatusCode::BAD_REQUEST
+    );
+    assert_eq!(
+        status("operator/li", "GET", "status/config").await,
+        StatusCode::NOT_FOUND
+    );
     for subject in ["operator/li", "dc/b/agent", "dc/a/telemetry"] {
-        assert_eq!(status(subject, "POST", "write").await, StatusCode::FORBIDDEN, "{subject}");
+        assert_eq!(
+            status(subject, "POST", "write").await,
+            StatusCode::FORBIDDEN,
+            "{subject}"
+        );
     }
     // The 400 for an empty body proves that the request reached Prometheus.
-    assert_eq!(status("dc/b/telemetry", "POST", "write").await, StatusCode::BAD_REQUEST);
+    assert_eq!(
+        status("dc/b/telemetry", "POST", "write").await,
+        StatusCode::BAD_REQUEST
+    );
     // Prometheus itself rejects platform certificates.
     let engine = fixture.address(0).to_string().replace(":7300", ":7301");
-    let request =
-        fixture.client("dc/a/telemetry").get(format!("https://{engine}/api/v1/labels")).send().await;
+    let request = fixture
+        .client("dc/a/telemetry")
+        .get(format!("https://{engine}/api/v1/labels"))
+        .send()
+        .await;
     assert!(request.unwrap_err().is_connect());
     collector.stop().await;
 }
@@ -102,7 +159,10 @@ async fn supports_grafana_queries() {
     let fixture = Fixture::new().await;
     let collector = fixture.start(0);
     fixture.wait_for_series(0, "node_load1").await;
-    let (client, base) = (fixture.client("control"), format!("https://{}/api/v1", fixture.address(0)));
+    let (client, base) = (
+        fixture.client("control"),
+        format!("https://{}/api/v1", fixture.address(0)),
+    );
     let query = async |method: &str, call: &str, form: &str| -> Option<Value> {
         let request = match method {
             "GET" => client.get(format!("{base}/{call}?{form}")),
@@ -115,14 +175,25 @@ async fn supports_grafana_queries() {
         (response["status"] == "success").then(|| response["data"].clone())
     };
     // Grafana's health check.
-    let sum = fixture.wait_for("1+1", async || query("POST", "query", "query=1%2B1&time=4").await).await;
+    let sum = fixture
+        .wait_for("1+1", async || {
+            query("POST", "query", "query=1%2B1&time=4").await
+        })
+        .await;
     assert_eq!(sum["result"][1], "2");
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs_f64();
+    let now = SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap()
+        .as_secs_f64();
     let time = format!("start={:.3}&end={now:.3}", now - 300.0);
     let some = format!("{time}&match%5B%5D=node_load1");
     let with_either = [
         ("query", "query=node_load1", "/result/0/value"),
-        ("query_range", &format!("query=node_load1&step=15&{time}"), "/result/0/values/0"),
+        (
+            "query_range",
+            &format!("query=node_load1&step=15&{time}"),
+            "/result/0/values/0",
+        ),
         ("series", &some, "/0/dc"),
         ("labels", &some, "/0"),
     ];
@@ -130,19 +201,32 @@ async fn supports_grafana_queries() {
         for method in ["GET", "POST"] {
             let data = query(method, call, form).await;
             assert!(
-                data.as_ref().is_some_and(|data| data.pointer(result).is_some()),
+                data.as_ref()
+                    .is_some_and(|data| data.pointer(result).is_some()),
                 "{method} {call}: {data:?}"
             );
         }
     }
     // No exemplars are stored, but the query succeeds.
-    assert_eq!(query("POST", "query_exemplars", &format!("query=up&{time}")).await, Some(json!([])));
-    assert_eq!(query("GET", "label/dc/values", &some).await, Some(json!(["a"])));
-    for (call, result) in
-        [("metadata", "/node_load1/0/help"), ("rules", "/groups/0/rules"), ("status/buildinfo", "/version")]
-    {
+    assert_eq!(
+        query("POST", "query_exemplars", &format!("query=up&{time}")).await,
+        Some(json!([]))
+    );
+    assert_eq!(
+        query("GET", "label/dc/values", &some).await,
+        Some(json!(["a"]))
+    );
+    for (call, result) in [
+        ("metadata", "/node_load1/0/help"),
+        ("rules", "/groups/0/rules"),
+        ("status/buildinfo", "/version"),
+    ] {
         let data = query("GET", call, "").await;
-        assert!(data.as_ref().is_some_and(|data| data.pointer(result).is_some()), "{call}: {data:?}");
+        assert!(
+            data.as_ref()
+                .is_some_and(|data| data.pointer(result).is_some()),
+            "{call}: {data:?}"
+        );
     }
     collector.stop().await;
 }
@@ -152,7 +236,12 @@ async fn supports_grafana_queries() {
 async fn downsamples_long_term_metrics() {
     let fixture = Fixture::new().await;
     let collector = fixture.start(0);
-    let two = async || fixture.long_term_samples(0, "node_load1").await.filter(|count| *count >= 2.0);
+    let two = async || {
+        fixture
+            .long_term_samples(0, "node_load1")
+            .await
+            .filter(|count| *count >= 2.0)
+    };
     let retained = fixture.wait_for("two long-term samples", two).await;
     let all = fixture.query(0, "count_over_time(node_load1[1h])").await;
     let all: f64 = all[0]["value"][1].as_str().unwrap().parse().unwrap();
@@ -164,19 +253,44 @@ async fn downsamples_long_term_metrics() {
 async fn replicates_logs() {
     let fixture = Fixture::new().await;
     let (a, b) = (fixture.start(0), fixture.start(1));
-    fixture
-        .write_log(1, r#"{"timestamp":"2026-01-01T00:00:00Z","level":"WARN","message":"a weir is closed"}"#);
+    fixture.write_log(
+        1,
+        r#"{"timestamp":"2026-01-01T00:00:00Z","level":"WARN","message":"a weir is closed"}"#,
+    );
     let url = |index| format!("https://{}/v1/logs?query=weir", fixture.address(index));
     let result = async || {
-        let page: Value = fixture.client("control").get(url(0)).send().await.ok()?.json().await.ok()?;
+        let page: Value = fixture
+            .client("control")
+            .get(url(0))
+            .send()
+            .await
+            .ok()?
+            .json()
+            .await
+            .ok()?;
         page["lines"].as_array()?.first().cloned()
     };
     let line = fixture.wait_for("the line", result).await;
-    assert_eq!((&line["dc"], &line["process"]), (&json!("b"), &json!("shop")), "{line}");
+    assert_eq!(
+        (&line["dc"], &line["process"]),
+        (&json!("b"), &json!("shop")),
+        "{line}"
+    );
     // Agents may not read logs, and only collectors may write them.
-    let rejected = fixture.client("dc/b/agent").get(url(0)).send().await.unwrap();
+    let rejected = fixture
+        .client("dc/b/agent")
+        .get(url(0))
+        .send()
+        .await
+        .unwrap();
     assert_eq!(rejected.status(), StatusCode::FORBIDDEN);
-    let rejected = fixture.client("control").post(url(0)).json(&json!({})).send().await.unwrap();
+    let rejected = fixture
+        .client("control")
+        .post(url(0))
+        .json(&json!({}))
+        .send()
+        .await
+        .unwrap();
     assert_eq!(rejected.status(), StatusCode::FORBIDDEN);
     tokio::join!(a.stop(), b.stop());
 }
@@ -189,18 +303,37 @@ async fn replicates_silences() {
         "endsAt": "2099-01-01T00:00:00Z", "createdBy": "li", "comment": "the new disk comes today"});
     let silences = |index| format!("https://{}/api/v2/silences", fixture.address(index));
     let create = async |subject: &str| {
-        let sent = fixture.client(subject).post(silences(0)).json(&silence).send().await;
-        sent.map_or(StatusCode::SERVICE_UNAVAILABLE, |response| response.status())
+        let sent = fixture
+            .client(subject)
+            .post(silences(0))
+            .json(&silence)
+            .send()
+            .await;
+        sent.map_or(StatusCode::SERVICE_UNAVAILABLE, |response| {
+            response.status()
+        })
     };
     fixture
-        .wait_for("the Alertmanager", async || (create("control").await == StatusCode::OK).then_some(()))
+        .wait_for("the Alertmanager", async || {
+            (create("control").await == StatusCode::OK).then_some(())
+        })
         .await;
     assert_eq!(create("dc/b/agent").await, StatusCode::FORBIDDEN);
     let silences_seen = async || {
-        let silences_seen = fixture.client("control").get(silences(1)).send().await.ok()?;
+        let silences_seen = fixture
+            .client("control")
+            .get(silences(1))
+            .send()
+            .await
+            .ok()?;
         let silences_seen: Vec<Value> = silences_seen.json().await.ok()?;
-        silences_seen.iter().any(|silences_seen| silences_seen["comment"] == silence["comment"]).then_some(())
+        silences_seen
+            .iter()
+            .any(|silences_seen| silences_seen["comment"] == silence["comment"])
+            .then_some(())
     };
-    fixture.wait_for("the silence elsewhere", silences_seen).await;
+    fixture
+        .wait_for("the silence elsewhere", silences_seen)
+        .await;
     tokio::join!(a.stop(), b.stop());
 }

@@ -19,7 +19,9 @@ struct Server(Child);
 impl Server {
     fn start(program: &str, args: &[String]) -> Self {
         let started = Command::new(program).args(args).spawn();
-        Self(started.unwrap_or_else(|error| panic!("{program}: {error}: scripts/install-deps test")))
+        Self(
+            started.unwrap_or_else(|error| panic!("{program}: {error}: scripts/install-deps test")),
+        )
     }
 }
 
@@ -47,16 +49,24 @@ async fn check_external_server(
     fixture.wait_for_series(0, "node_load1").await;
     assert!(fixture.query(0, EXTERNAL_SERIES).await.is_empty());
     let write = format!("{url}/api/v1/write");
-    fixture.set_external_metrics(0, &json!({"remote_write": write, "query": url, "ca_file": authority}));
+    fixture.set_external_metrics(
+        0,
+        &json!({"remote_write": write, "query": url, "ca_file": authority}),
+    );
     let arrived = async || {
         let result = query_api(&client, url, "query", &[("query", r#"node_load1{dc="a"}"#)]).await;
         (!result.is_empty()).then_some(())
     };
-    fixture.wait_for("metrics on the external server", arrived).await;
+    fixture
+        .wait_for("metrics on the external server", arrived)
+        .await;
     fixture.wait_for_series(0, EXTERNAL_SERIES).await;
     drop(server);
     let own = async || {
-        let (theirs, ours) = (fixture.query(0, EXTERNAL_SERIES).await, fixture.query(0, "node_load1").await);
+        let (theirs, ours) = (
+            fixture.query(0, EXTERNAL_SERIES).await,
+            fixture.query(0, "node_load1").await,
+        );
         (theirs.is_empty() && !ours.is_empty()).then_some(())
     };
     fixture.wait_for("the fallback to local data", own).await;
@@ -71,14 +81,20 @@ async fn external_prometheus() {
     let path = |name: &str| dir.path().join(name).display().to_string();
     // The external server has its own CA.
     let external_ca = TestCa::new("shop");
-    let bundle = external_ca.ca().issue(&external_ca.name("control"), &[address.ip()]).unwrap();
+    let bundle = external_ca
+        .ca()
+        .issue(&external_ca.name("control"), &[address.ip()])
+        .unwrap();
     bundle.write(&dir.path().join("server.pem")).unwrap();
     std::fs::write(path("authority.pem"), bundle.ca_certificate()).unwrap();
     let web = json!({"tls_server_config": {"cert_file": path("server.pem"), "key_file": path("server.pem")}});
-    let scrape =
-        json!({"job_name": "theirs", "scrape_interval": "1s", "static_configs": [{"targets": [address]}]});
+    let scrape = json!({"job_name": "theirs", "scrape_interval": "1s", "static_configs": [{"targets": [address]}]});
     std::fs::write(path("web.yml"), web.to_string()).unwrap();
-    std::fs::write(path("config.yml"), json!({"scrape_configs": [scrape]}).to_string()).unwrap();
+    std::fs::write(
+        path("config.yml"),
+        json!({"scrape_configs": [scrape]}).to_string(),
+    )
+    .unwrap();
     let server = Server::start(
         "prometheus",
         &[
@@ -89,10 +105,20 @@ async fn external_prometheus() {
             "--web.enable-remote-write-receiver".to_owned(),
         ],
     );
-    let client =
-        external_http_client(&external_ca.identity("control"), Some(bundle.ca_certificate())).unwrap();
+    let client = external_http_client(
+        &external_ca.identity("control"),
+        Some(bundle.ca_certificate()),
+    )
+    .unwrap();
     let (url, authority) = (format!("https://{address}"), path("authority.pem"));
-    check_external_server(&fixture, server, &url, client.build().unwrap(), Some(&authority)).await;
+    check_external_server(
+        &fixture,
+        server,
+        &url,
+        client.build().unwrap(),
+        Some(&authority),
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -61,10 +61,12 @@ impl Collector {
 impl Drop for Fixture {
     fn drop(&mut self) {
         let programs = ["prometheus", "history", "alertmanager"];
-        let leftovers =
-            (0..self.data_centers.len()).flat_map(|index| programs.map(|name| self.pid(index, name)));
+        let leftovers = (0..self.data_centers.len())
+            .flat_map(|index| programs.map(|name| self.pid(index, name)));
         for pid in leftovers.flatten() {
-            let _ = std::process::Command::new("kill").args(["-9", &pid.to_string()]).status();
+            let _ = std::process::Command::new("kill")
+                .args(["-9", &pid.to_string()])
+                .status();
         }
     }
 }
@@ -81,7 +83,13 @@ impl Fixture {
         let data = tempfile::tempdir().unwrap();
         // Ports are fixed, so the network is derived from the PID.
         let pid = std::process::id();
-        let network = |index: u32| format!("127.{}.{}.0/24", 100 + pid / 128 % 128, pid % 128 * 2 + index);
+        let network = |index: u32| {
+            format!(
+                "127.{}.{}.0/24",
+                100 + pid / 128 % 128,
+                pid % 128 * 2 + index
+            )
+        };
         let names = ["a", "b"].into_iter().zip(0..);
         let record = |(name, index)| {
             json!({"apiVersion": "dujiang/v1", "kind": "DataCenter", "metadata": {"name": name},
@@ -93,7 +101,10 @@ impl Fixture {
         let records: Vec<Value> = names.map(record).collect();
         let mut data_centers = Vec::new();
         let host = |record: &Value| {
-            let (name, network) = (&record["metadata"]["name"], record["spec"]["network"].as_str().unwrap());
+            let (name, network) = (
+                &record["metadata"]["name"],
+                record["spec"]["network"].as_str().unwrap(),
+            );
             json!({"apiVersion": "dujiang/v1", "kind": "Host", "metadata": {"name": name},
                 "status": {"phase": "active"}, "spec": {"dc": name, "address": network.replace("0/24", "1")}})
         };
@@ -102,11 +113,21 @@ impl Fixture {
             let dc: DcId = serde_json::from_value(record["metadata"]["name"].clone()).unwrap();
             let dir = data.path().join("dc").join(dc.as_str());
             std::fs::create_dir_all(&dir).unwrap();
-            let cache = json!({"data_centers": records, "hosts": hosts, "applications": [], "units": []});
+            let cache =
+                json!({"data_centers": records, "hosts": hosts, "applications": [], "units": []});
             std::fs::write(dir.join("resource-cache.json"), cache.to_string()).unwrap();
-            data_centers.push((dc, serde_json::from_value(host(record)["spec"].take()).unwrap()));
+            data_centers.push((
+                dc,
+                serde_json::from_value(host(record)["spec"].take()).unwrap(),
+            ));
         }
-        Self { data, authority: TestCa::default(), data_centers, notifications, mail }
+        Self {
+            data,
+            authority: TestCa::default(),
+            data_centers,
+            notifications,
+            mail,
+        }
     }
 
     /// Starts a data center's collector.
@@ -130,17 +151,31 @@ impl Fixture {
 
     fn identity(&self, path: &str, address: IpAddr) -> PathBuf {
         let file = self.data.path().join(path.replace('/', "-"));
-        self.authority.ca().issue(&self.authority.name(path), &[address]).unwrap().write(&file).unwrap();
+        self.authority
+            .ca()
+            .issue(&self.authority.name(path), &[address])
+            .unwrap()
+            .write(&file)
+            .unwrap();
         file
     }
 
     /// Configures an external metrics server.
     pub(crate) fn set_external_metrics(&self, index: usize, metrics: &Value) {
         let dc = &self.data_centers[index].0;
-        let path = self.data.path().join("dc").join(dc.as_str()).join("resource-cache.json");
-        let mut cache: Value = serde_json::from_str(&std::fs::read_to_string(&path).unwrap()).unwrap();
+        let path = self
+            .data
+            .path()
+            .join("dc")
+            .join(dc.as_str())
+            .join("resource-cache.json");
+        let mut cache: Value =
+            serde_json::from_str(&std::fs::read_to_string(&path).unwrap()).unwrap();
         let records = cache["data_centers"].as_array_mut().unwrap();
-        let record = records.iter_mut().find(|record| record["metadata"]["name"] == dc.as_str()).unwrap();
+        let record = records
+            .iter_mut()
+            .find(|record| record["metadata"]["name"] == dc.as_str())
+            .unwrap();
         record["spec"]["telemetry"]["metrics"] = metrics.clone();
         // Replace atomically, because the collector polls the file.
         dujiang_service::files::write_json(&path, &cache).unwrap();
@@ -154,30 +189,51 @@ impl Fixture {
     /// A client with an identity of the platform.
     pub(crate) fn client(&self, subject: &str) -> reqwest::Client {
         let expected_peer = AllowedPeers::roles(&[Role::Telemetry]);
-        http_client(&self.authority.identity(subject), expected_peer).unwrap().build().unwrap()
+        http_client(&self.authority.identity(subject), expected_peer)
+            .unwrap()
+            .build()
+            .unwrap()
     }
 
     /// Runs an instant query.
     pub(crate) async fn query(&self, index: usize, expression: &str) -> Vec<Value> {
         let url = format!("https://{}", self.address(index));
-        query_api(&self.client("operator/li"), &url, "query", &[("query", expression)]).await
+        query_api(
+            &self.client("operator/li"),
+            &url,
+            "query",
+            &[("query", expression)],
+        )
+        .await
     }
 
     /// Counts the last hour's samples, using a range that is routed to long-term storage.
     pub(crate) async fn long_term_samples(&self, index: usize, series: &str) -> Option<f64> {
         const LONG: u64 = 16 * 24 * 60 * 60;
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
+        let now = SystemTime::now()
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap()
+            .as_secs();
         let [start, end, step] = [now - LONG, now, LONG].map(|seconds| seconds.to_string());
         let counted = format!("count_over_time({series}[1h])");
-        let range = [("query", counted.as_str()), ("start", &start), ("end", &end), ("step", &step)];
+        let range = [
+            ("query", counted.as_str()),
+            ("start", &start),
+            ("end", &end),
+            ("step", &step),
+        ];
         let url = format!("https://{}", self.address(index));
         let result = query_api(&self.client("operator/li"), &url, "query_range", &range).await;
-        result.first()?["values"].as_array()?.last()?[1].as_str()?.parse().ok()
+        result.first()?["values"].as_array()?.last()?[1]
+            .as_str()?
+            .parse()
+            .ok()
     }
 
     /// Waits until the query returns a series.
     pub(crate) async fn wait_for_series(&self, index: usize, expression: &str) -> Vec<Value> {
-        let result = async || Some(self.query(index, expression).await).filter(|result| !result.is_empty());
+        let result =
+            async || Some(self.query(index, expression).await).filter(|result| !result.is_empty());
         self.wait_for(expression, result).await
     }
 
@@ -185,7 +241,9 @@ impl Fixture {
     pub(crate) async fn wait_for_webhook(&self, alert: &str) -> Value {
         let notifications = async || {
             let notifications = self.notifications.lock().unwrap().clone();
-            let mut alerts = notifications.iter().flat_map(|call| call["alerts"].as_array().unwrap().clone());
+            let mut alerts = notifications
+                .iter()
+                .flat_map(|call| call["alerts"].as_array().unwrap().clone());
             alerts.find(|notifications| notifications["labels"]["alertname"] == alert)
         };
         self.wait_for(alert, notifications).await
@@ -193,13 +251,19 @@ impl Fixture {
 
     /// Waits for an email about the alert and returns the SMTP transcript.
     pub(crate) async fn wait_for_email(&self, alert: &str) -> String {
-        let arrived = async || Some(self.mail.lock().unwrap().clone()).filter(|mail| mail.contains(alert));
+        let arrived =
+            async || Some(self.mail.lock().unwrap().clone()).filter(|mail| mail.contains(alert));
         self.wait_for(alert, arrived).await
     }
 
     /// Writes a line to an application's log file.
     pub(crate) fn write_log(&self, index: usize, line: &str) {
-        let dir = self.data.path().join("dc").join(self.data_centers[index].0.as_str()).join("log");
+        let dir = self
+            .data
+            .path()
+            .join("dc")
+            .join(self.data_centers[index].0.as_str())
+            .join("log");
         std::fs::create_dir_all(&dir).unwrap();
         std::fs::write(dir.join("shop-0.log"), format!("{line}\n")).unwrap();
     }
@@ -210,23 +274,37 @@ impl Fixture {
             if let Some(result) = poll().await {
                 return result;
             }
-            assert!(Instant::now() < deadline, "timed out waiting for {what}: {}", self.log());
+            assert!(
+                Instant::now() < deadline,
+                "timed out waiting for {what}: {}",
+                self.log()
+            );
             sleep(POLL_INTERVAL).await;
         }
     }
 
     /// The logs of all child processes.
     fn log(&self) -> String {
-        let dirs =
-            self.data_centers.iter().map(|(dc, _)| self.data.path().join("dc").join(dc.as_str()).join("log"));
+        let dirs = self
+            .data_centers
+            .iter()
+            .map(|(dc, _)| self.data.path().join("dc").join(dc.as_str()).join("log"));
         // The directory exists only if a collector was started.
-        let logs = dirs.filter_map(|dir| std::fs::read_dir(dir).ok()).flatten().flatten();
-        logs.filter_map(|log| std::fs::read_to_string(log.path()).ok()).collect()
+        let logs = dirs
+            .filter_map(|dir| std::fs::read_dir(dir).ok())
+            .flatten()
+            .flatten();
+        logs.filter_map(|log| std::fs::read_to_string(log.path()).ok())
+            .collect()
     }
 
     /// The PID in a child's process record.
     pub(crate) fn pid(&self, index: usize, name: &str) -> Option<i64> {
-        let dir = self.data.path().join("dc").join(self.data_centers[index].0.as_str());
+        let dir = self
+            .data
+            .path()
+            .join("dc")
+            .join(self.data_centers[index].0.as_str());
         let record = dir.join("run").join(name).with_extension("json");
         let record: Value = serde_json::from_str(&std::fs::read_to_string(record).ok()?).unwrap();
         record["pid"].as_i64()
@@ -241,17 +319,27 @@ pub(crate) async fn query_api(
     parameters: &[(&str, &str)],
 ) -> Vec<Value> {
     let form = reqwest::Url::parse_with_params("https://x", parameters).unwrap();
-    let request = client.post(format!("{server}/api/v1/{call}")).body(form.query().unwrap().to_owned());
+    let request = client
+        .post(format!("{server}/api/v1/{call}"))
+        .body(form.query().unwrap().to_owned());
     let request = request.header("content-type", "application/x-www-form-urlencoded");
-    let Ok(response) = request.send().await else { return vec![] };
+    let Ok(response) = request.send().await else {
+        return vec![];
+    };
     let response: Value = response.json().await.unwrap_or_default();
-    response["data"]["result"].as_array().cloned().unwrap_or_default()
+    response["data"]["result"]
+        .as_array()
+        .cloned()
+        .unwrap_or_default()
 }
 
 /// Starts a minimal SMTP server (RFC 5321). Returns its transcript and address.
 async fn smtp_server() -> (Arc<Mutex<String>>, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (address, mail) = (listener.local_addr().unwrap().to_string(), Arc::<Mutex<String>>::default());
+    let (address, mail) = (
+        listener.local_addr().unwrap().to_string(),
+        Arc::<Mutex<String>>::default(),
+    );
     let transcript = Arc::clone(&mail);
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {

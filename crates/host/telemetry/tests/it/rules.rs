@@ -14,8 +14,10 @@ fn crate_dir() -> PathBuf {
 #[ignore = "full: evaluates days of samples"]
 fn promtool_tests_pass() {
     let mut promtool = Command::new("promtool");
-    let out =
-        promtool.args(["test", "rules", "alerts.test.yml"]).current_dir(crate_dir().join("rules")).output();
+    let out = promtool
+        .args(["test", "rules", "alerts.test.yml"])
+        .current_dir(crate_dir().join("rules"))
+        .output();
     let out = out.expect("promtool is missing; run scripts/install-deps test");
     let output = [out.stdout, out.stderr].concat();
     assert!(out.status.success(), "{}", String::from_utf8_lossy(&output));
@@ -26,22 +28,32 @@ fn listed(file: &str, all: &str, each: &str) -> Vec<Value> {
     let text = std::fs::read_to_string(crate_dir().join("rules").join(file)).unwrap();
     let read: Value = serde_saphyr::from_str(&text).unwrap();
     let all = read[all].as_array().unwrap().iter();
-    all.flat_map(|one| one[each].as_array().unwrap()).cloned().collect()
+    all.flat_map(|one| one[each].as_array().unwrap())
+        .cloned()
+        .collect()
 }
 
 fn alerts() -> Vec<Value> {
-    listed("alerts.yml", "groups", "rules").into_iter().filter(|rule| rule["alert"].is_string()).collect()
+    listed("alerts.yml", "groups", "rules")
+        .into_iter()
+        .filter(|rule| rule["alert"].is_string())
+        .collect()
 }
 
 #[test]
 fn every_alert_is_tested() {
     let cases = listed("alerts.test.yml", "tests", "alert_rule_test");
-    let fire = cases
-        .iter()
-        .filter(|case| case["exp_alerts"].as_array().is_some_and(|notification| !notification.is_empty()));
+    let fire = cases.iter().filter(|case| {
+        case["exp_alerts"]
+            .as_array()
+            .is_some_and(|notification| !notification.is_empty())
+    });
     let tested: BTreeSet<&str> = fire.filter_map(|case| case["alertname"].as_str()).collect();
     let alerts = alerts();
-    let shipped: BTreeSet<&str> = alerts.iter().filter_map(|alert| alert["alert"].as_str()).collect();
+    let shipped: BTreeSet<&str> = alerts
+        .iter()
+        .filter_map(|alert| alert["alert"].as_str())
+        .collect();
     assert_eq!(tested, shipped);
 }
 
@@ -49,12 +61,25 @@ fn every_alert_is_tested() {
 fn every_alert_has_severity_and_runbook() {
     for alert in alerts() {
         let name = &alert["alert"];
-        let severities: &[&str] = if name == "Heartbeat" { &["heartbeat"] } else { &["critical", "warning"] };
-        assert!(severities.contains(&alert["labels"]["severity"].as_str().unwrap()), "{name}");
-        assert!(alert["for"].is_string() && alert["annotations"]["summary"].is_string(), "{name}");
+        let severities: &[&str] = if name == "Heartbeat" {
+            &["heartbeat"]
+        } else {
+            &["critical", "warning"]
+        };
+        assert!(
+            severities.contains(&alert["labels"]["severity"].as_str().unwrap()),
+            "{name}"
+        );
+        assert!(
+            alert["for"].is_string() && alert["annotations"]["summary"].is_string(),
+            "{name}"
+        );
         let runbook = alert["annotations"]["runbook_url"].as_str().unwrap();
         assert!(
-            crate_dir().join("../../..").join(Path::new(runbook)).is_file(),
+            crate_dir()
+                .join("../../..")
+                .join(Path::new(runbook))
+                .is_file(),
             "{name}: there is no {runbook}"
         );
     }

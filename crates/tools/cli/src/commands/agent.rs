@@ -38,7 +38,10 @@ pub struct Args {
 
 pub(super) fn parse_member(text: &str) -> Result<(DcId, IpAddr), String> {
     let (dc, host) = text.split_once('=').ok_or("expected DC=IP")?;
-    Ok((DcId::new(dc).map_err(|e| e.to_string())?, host.parse().map_err(|e| format!("{host}: {e}"))?))
+    Ok((
+        DcId::new(dc).map_err(|e| e.to_string())?,
+        host.parse().map_err(|e| format!("{host}: {e}"))?,
+    ))
 }
 
 /// Runs the command.
@@ -52,9 +55,12 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     };
     let (control, identity) = (context.required_controls()?, context.required_identity()?);
     let options = Options::new(dc, control, context.data().to_owned(), identity);
-    let mut options = options.map_err(|e| Failure::because("cannot locate the current executable", &e))?;
+    let mut options =
+        options.map_err(|e| Failure::because("cannot locate the current executable", &e))?;
     options.members = args.members.iter().cloned().collect();
-    options.console_certificate.clone_from(&args.console_certificate);
+    options
+        .console_certificate
+        .clone_from(&args.console_certificate);
     context.block_on_threads(THREADS, async {
         let shutdown = shutdown_signal()?;
         let result = if args.witness {

@@ -104,13 +104,25 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 .map_err(|e| Failure::because("cannot decode the alerts", &e))?;
             output::bytes(render(alerts, Timestamp::now()).as_bytes())
         }
-        Command::Silence { alert, labels, duration, reason } => {
+        Command::Silence {
+            alert,
+            labels,
+            duration,
+            reason,
+        } => {
             let silence = silence(alert, labels, *duration, reason, Timestamp::now())?;
             let created: Value = context.call(client.post("/api/v2/silences", &silence))?;
-            output::line(format!("silenced: {}", created["silenceID"].as_str().unwrap_or_default()))
+            output::line(format!(
+                "silenced: {}",
+                created["silenceID"].as_str().unwrap_or_default()
+            ))
         }
         Command::Unsilence { id } => {
-            context.call(client.request(Method::DELETE, &format!("/api/v2/silence/{id}")).send())?;
+            context.call(
+                client
+                    .request(Method::DELETE, &format!("/api/v2/silence/{id}"))
+                    .send(),
+            )?;
             output::line(format!("silence {id} expired"))
         }
     }
@@ -123,20 +135,30 @@ fn silence(
     reason: &str,
     now: Timestamp,
 ) -> Result<Value, Failure> {
-    let end = SignedDuration::try_from(duration).ok().and_then(|duration| now.checked_add(duration).ok());
+    let end = SignedDuration::try_from(duration)
+        .ok()
+        .and_then(|duration| now.checked_add(duration).ok());
     let end = end.ok_or_else(|| Failure::usage("--for is too large"))?;
     let name_label = [("alertname".to_owned(), alert.to_owned())];
-    let matcher = |(name, value): &(String, String)| json!({"name": name, "value": value, "isRegex": false});
+    let matcher =
+        |(name, value): &(String, String)| json!({"name": name, "value": value, "isRegex": false});
     let matchers: Vec<Value> = name_label.iter().chain(labels).map(matcher).collect();
     // The API server sets `createdBy` to the authenticated caller.
-    Ok(json!({"matchers": matchers, "startsAt": now, "endsAt": end, "comment": reason, "createdBy": ""}))
+    Ok(
+        json!({"matchers": matchers, "startsAt": now, "endsAt": end, "comment": reason, "createdBy": ""}),
+    )
 }
 
 fn render(mut alerts: Vec<Alert>, now: Timestamp) -> String {
     if alerts.is_empty() {
         return "no alerts are firing\n".to_owned();
     }
-    let rank = |alert: &Alert| (!alert.status.silenced_by.is_empty(), alert.label("severity") != "critical");
+    let rank = |alert: &Alert| {
+        (
+            !alert.status.silenced_by.is_empty(),
+            alert.label("severity") != "critical",
+        )
+    };
     alerts.sort_by_key(|alert| (rank(alert), alert.starts_at));
     let mut table = Table::new(&["SEVERITY", "AGE", "ALERT", "SUMMARY", "RUNBOOK"]);
     for alert in alerts {
@@ -173,19 +195,35 @@ mod tests {
         ]);
         let now = "2026-01-01T00:05:30Z".parse().unwrap();
         let text = render(serde_json::from_value(alerts).unwrap(), now);
-        let names: Vec<&str> =
-            text.lines().skip(1).map(|line| line.split("5 min  ").nth(1).unwrap()).collect();
-        assert_eq!(names.iter().map(|name| &name[..3]).collect::<Vec<_>>(), ["Bad", "Slo", "Old"], "{text}");
+        let names: Vec<&str> = text
+            .lines()
+            .skip(1)
+            .map(|line| line.split("5 min  ").nth(1).unwrap())
+            .collect();
+        assert_eq!(
+            names.iter().map(|name| &name[..3]).collect::<Vec<_>>(),
+            ["Bad", "Slo", "Old"],
+            "{text}"
+        );
     }
 
     #[test]
     fn silence_has_matchers_and_end_time() {
         let now = "2026-01-01T00:00:00Z".parse().unwrap();
         let labels = [parse_pair("dc=chengdu-1").unwrap()];
-        let silence =
-            silence("DiskAlmostFull", &labels, Duration::from_secs(7_200), "a disk comes", now).unwrap();
+        let silence = silence(
+            "DiskAlmostFull",
+            &labels,
+            Duration::from_secs(7_200),
+            "a disk comes",
+            now,
+        )
+        .unwrap();
         assert_eq!(silence["endsAt"], "2026-01-01T02:00:00Z");
-        assert_eq!(silence["matchers"][1], json!({"name": "dc", "value": "chengdu-1", "isRegex": false}));
+        assert_eq!(
+            silence["matchers"][1],
+            json!({"name": "dc", "value": "chengdu-1", "isRegex": false})
+        );
         assert!(parse_pair("dc").is_err());
     }
 }

@@ -59,12 +59,19 @@ enum Command {
         hostname: Option<String>,
     },
     /// Let an application or an external consumer call an API; needs approval if it is published
-    #[command(after_help = "Example:\n  dujiang api subscribe hello-v1 --external partner --rate 20")]
+    #[command(
+        after_help = "Example:\n  dujiang api subscribe hello-v1 --external partner --rate 20"
+    )]
     Subscribe {
         /// The API
         api: String,
         /// The consuming application
-        #[arg(long, value_name = "NAME", required_unless_present = "external", conflicts_with = "external")]
+        #[arg(
+            long,
+            value_name = "NAME",
+            required_unless_present = "external",
+            conflicts_with = "external"
+        )]
         application: Option<AppId>,
         /// A name for an external consumer, whose API key is printed once; repeat to replace the key
         #[arg(long, value_name = "NAME")]
@@ -74,7 +81,9 @@ enum Command {
         rate: u32,
     },
     /// Announce an API's end of life, and refuse new subscriptions
-    #[command(after_help = "Example:\n  dujiang api deprecate hello-v1 --sunset 2027-06-30T00:00:00Z")]
+    #[command(
+        after_help = "Example:\n  dujiang api deprecate hello-v1 --sunset 2027-06-30T00:00:00Z"
+    )]
     Deprecate {
         /// The API
         name: String,
@@ -121,7 +130,9 @@ struct CreateArgs {
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let client = &context.client()?;
     let update = |name: &str, change: &dyn Fn(ApiSpec) -> ApiSpec| {
-        context.block_on(edit(client, name, |old| Ok(change(existing(old, name)?.spec))))
+        context.block_on(edit(client, name, |old| {
+            Ok(change(existing(old, name)?.spec))
+        }))
     };
     let response = match &args.command {
         Command::Create(create) => {
@@ -132,17 +143,41 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 Some(Precondition::Absent),
             ))
         }
-        Command::Publish { name, zone, hostname } => {
-            let zone = Some(if zone == "dmz" { PublicationZone::Dmz } else { PublicationZone::Internal });
-            update(name, &|api| ApiSpec { zone, hostname: hostname.clone(), ..api })
+        Command::Publish {
+            name,
+            zone,
+            hostname,
+        } => {
+            let zone = Some(if zone == "dmz" {
+                PublicationZone::Dmz
+            } else {
+                PublicationZone::Internal
+            });
+            update(name, &|api| ApiSpec {
+                zone,
+                hostname: hostname.clone(),
+                ..api
+            })
         }
-        Command::Deprecate { name, sunset } => update(name, &|api| ApiSpec { sunset: Some(*sunset), ..api }),
+        Command::Deprecate { name, sunset } => update(name, &|api| ApiSpec {
+            sunset: Some(*sunset),
+            ..api
+        }),
         Command::Consumers { name, since } => {
             return context.block_on(consumers(client, name.as_str(), *since, args.output));
         }
-        Command::Subscribe { api, application, external, rate } => {
-            let key = external.as_ref().map(|_| HEXLOWER.encode(&rand::random::<[u8; 32]>()));
-            let key_sha256 = key.as_ref().map(|key| HEXLOWER.encode(&Sha256::digest(key)));
+        Command::Subscribe {
+            api,
+            application,
+            external,
+            rate,
+        } => {
+            let key = external
+                .as_ref()
+                .map(|_| HEXLOWER.encode(&rand::random::<[u8; 32]>()));
+            let key_sha256 = key
+                .as_ref()
+                .map(|key| HEXLOWER.encode(&Sha256::digest(key)));
             let spec = SubscriptionSpec {
                 api: api.clone(),
                 application: application.clone(),
@@ -187,14 +222,24 @@ impl CreateArgs {
     }
 }
 
-async fn consumers(client: &Client, api: &str, since: Duration, format: Format) -> Result<(), Failure> {
+async fn consumers(
+    client: &Client,
+    api: &str,
+    since: Duration,
+    format: Format,
+) -> Result<(), Failure> {
     client.resources::<ApiSpec>().get(api).await?;
-    let (calls, seconds) = (format!("dujiang_gateway_calls_total{{api=\"{api}\"}}"), since.as_secs().max(1));
+    let (calls, seconds) = (
+        format!("dujiang_gateway_calls_total{{api=\"{api}\"}}"),
+        since.as_secs().max(1),
+    );
     // `increase` misses the first sample of a series, which is all there is of a rare caller.
     let new = format!("max_over_time({calls}[{seconds}s]) unless {calls} offset {seconds}s");
-    let counts =
-        query::instant(client, &format!("sum by (caller) (({new}) or increase({calls}[{seconds}s]))"))
-            .await?;
+    let counts = query::instant(
+        client,
+        &format!("sum by (caller) (({new}) or increase({calls}[{seconds}s]))"),
+    )
+    .await?;
     let subscriptions = client.resources::<SubscriptionSpec>().list(None).await?;
     let rows = subscriptions.iter().filter(|it| it.spec.api == api).map(|it| {
         let caller = it.spec.application.as_ref().map_or(it.name(), AppId::as_str);
@@ -207,10 +252,18 @@ async fn consumers(client: &Client, api: &str, since: Duration, format: Format) 
     }
     let mut table = Table::new(&["CONSUMER", "SUBSCRIPTION", "LIMIT", "REQUESTS"]);
     for row in rows {
-        let (limit, requests) =
-            (format!("{}/s", row["requests_per_second"]), row["requests"].as_f64().unwrap_or_default());
+        let (limit, requests) = (
+            format!("{}/s", row["requests_per_second"]),
+            row["requests"].as_f64().unwrap_or_default(),
+        );
         table.row(
-            [text(&row["consumer"]), text(&row["subscription"]), limit, requests.to_string()].map(Into::into),
+            [
+                text(&row["consumer"]),
+                text(&row["subscription"]),
+                limit,
+                requests.to_string(),
+            ]
+            .map(Into::into),
         );
     }
     table.print()

@@ -22,7 +22,13 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         let mut table = Table::new(&["NAME", "SHORT NAMES", "KIND", "DESCRIPTION"]);
         for kind in &discovery.kinds {
             table.row(
-                [&kind.plural, &kind.short_names.join(","), &kind.kind, &kind.description].map(Cell::from),
+                [
+                    &kind.plural,
+                    &kind.short_names.join(","),
+                    &kind.kind,
+                    &kind.description,
+                ]
+                .map(Cell::from),
             );
         }
         table.print()

@@ -51,11 +51,14 @@ pub(super) struct Change {
 impl Change {
     /// The fields that clients write, before and after the change.
     pub(super) fn writable_fields(&self) -> [Value; 2] {
-        let new =
-            if awaits_approval(&self.new) { &self.new["spec"]["params"]["document"] } else { &self.new };
+        let new = if awaits_approval(&self.new) {
+            &self.new["spec"]["params"]["document"]
+        } else {
+            &self.new
+        };
         [self.old.as_ref().unwrap_or(&Value::Null), new].map(|resource| {
-            let metadata =
-                ["labels", "owners", "finalizers"].map(|key| (key, resource["metadata"][key].clone()));
+            let metadata = ["labels", "owners", "finalizers"]
+                .map(|key| (key, resource["metadata"][key].clone()));
             json!({"metadata": Value::from_iter(metadata), "spec": resource["spec"]})
         })
     }
@@ -74,19 +77,24 @@ impl Change {
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let (documents, mut written) = (read(&args.filename)?, Vec::new());
     let suffix = if args.dry_run { " (dry run)" } else { "" };
-    context.block_on(apply(&context.client()?, documents, args.dry_run, |change| {
-        if args.output == ResourceFormat::Table {
-            // A closed pipe must not stop the remaining writes.
-            let _ = output::line(format_args!("{} {}{suffix}", change.key, change.verb()));
-            if awaits_approval(&change.new) && !args.dry_run {
-                let _ = output::line(format_args!(
-                    "another user must approve it: dujiang approve {}",
-                    name(&change.new)
-                ));
+    context.block_on(apply(
+        &context.client()?,
+        documents,
+        args.dry_run,
+        |change| {
+            if args.output == ResourceFormat::Table {
+                // A closed pipe must not stop the remaining writes.
+                let _ = output::line(format_args!("{} {}{suffix}", change.key, change.verb()));
+                if awaits_approval(&change.new) && !args.dry_run {
+                    let _ = output::line(format_args!(
+                        "another user must approve it: dujiang approve {}",
+                        name(&change.new)
+                    ));
+                }
             }
-        }
-        written.push(change.new);
-    }))?;
+            written.push(change.new);
+        },
+    ))?;
     args.output.print(&written, || Ok(()))
 }
 
@@ -98,19 +106,35 @@ pub(super) async fn apply(
     mut report: impl FnMut(Change),
 ) -> Result<(), Failure> {
     let discovery = discover(client).await?;
-    let kinds = documents.iter().map(|document| find_kind(&discovery, &text(&document["kind"])));
+    let kinds = documents
+        .iter()
+        .map(|document| find_kind(&discovery, &text(&document["kind"])));
     let kinds = kinds.collect::<Result<Vec<_>, _>>()?;
     if let Some(kind) = kinds.iter().find(|kind| !kind.writable) {
-        return Err(Failure::usage(format!("{} are read-only and cannot be applied", kind.plural)));
+        return Err(Failure::usage(format!(
+            "{} are read-only and cannot be applied",
+            kind.plural
+        )));
     }
-    let validated = if documents.len() > 1 { validate_batch(client, &documents).await? } else { vec![None] };
+    let validated = if documents.len() > 1 {
+        validate_batch(client, &documents).await?
+    } else {
+        vec![None]
+    };
     let mut has_unstored_changes = false;
     for ((document, kind), validated) in documents.iter().zip(kinds).zip(validated) {
         let (resources, name) = (client.dynamic(&kind.plural), name(document));
-        let (key, old) = (format!("{}/{name}", kind.plural), resources.get_opt(name).await?);
-        let revision = document["metadata"]["revision"].as_u64().filter(|&revision| revision > 0);
-        let response =
-            resources.dry_run(dry_run).put(name, document, revision.map(Precondition::Revision)).await;
+        let (key, old) = (
+            format!("{}/{name}", kind.plural),
+            resources.get_opt(name).await?,
+        );
+        let revision = document["metadata"]["revision"]
+            .as_u64()
+            .filter(|&revision| revision > 0);
+        let response = resources
+            .dry_run(dry_run)
+            .put(name, document, revision.map(Precondition::Revision))
+            .await;
         let new = match (response, validated) {
             // In a dry run, the server does not see the earlier documents on which this one may depend.
             (Err(Error::Problem(problem)), Some(new))
@@ -133,7 +157,8 @@ pub(super) async fn apply(
 
 /// Reads the documents of a file, or of standard input for `-`.
 pub(super) fn read(file: &Path) -> Result<Vec<Value>, Failure> {
-    let invalid = |reason: &dyn std::fmt::Display| Failure::usage(format!("{}: {reason}", file.display()));
+    let invalid =
+        |reason: &dyn std::fmt::Display| Failure::usage(format!("{}: {reason}", file.display()));
     let input: Box<dyn Read> = if file == Path::new("-") {
         Box::new(std::io::stdin())
     } else {
@@ -145,8 +170,8 @@ pub(super) fn read(file: &Path) -> Result<Vec<Value>, Failure> {
     }
     let options = serde_saphyr::options! { strict_booleans: true };
     let mut documents = Vec::new();
-    for value in
-        serde_saphyr::from_multiple_with_options::<Value>(&source, options).map_err(|e| invalid(&e))?
+    for value in serde_saphyr::from_multiple_with_options::<Value>(&source, options)
+        .map_err(|e| invalid(&e))?
     {
         match value {
             Value::Array(items) => documents.extend(items),
@@ -156,9 +181,15 @@ pub(super) fn read(file: &Path) -> Result<Vec<Value>, Failure> {
             document => documents.push(document),
         }
     }
-    match documents.iter().position(|document| !document["kind"].is_string() || name(document).is_empty()) {
-        Some(index) => Err(invalid(&format_args!("document {} lacks `kind` or `metadata.name`", index + 1))
-            .hint("`dujiang get KIND NAME -o yaml` shows the format")),
+    match documents
+        .iter()
+        .position(|document| !document["kind"].is_string() || name(document).is_empty())
+    {
+        Some(index) => Err(invalid(&format_args!(
+            "document {} lacks `kind` or `metadata.name`",
+            index + 1
+        ))
+        .hint("`dujiang get KIND NAME -o yaml` shows the format")),
         None if documents.is_empty() => Err(invalid(&"no documents found")),
         None => Ok(documents),
     }

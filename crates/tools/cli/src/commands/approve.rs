@@ -21,12 +21,19 @@ pub struct Args {
 /// Runs the command.
 pub fn run(Args { target, yes }: &Args, context: &Context) -> Result<(), Failure> {
     if !yes {
-        let Operation { spec, status, .. } = context.get(&format!("/v1/operations/{}", target.operation))?;
-        eprintln!("{} {}, requested by {}", spec.kind, spec.params, spec.requested_by);
+        let Operation { spec, status, .. } =
+            context.get(&format!("/v1/operations/{}", target.operation))?;
+        eprintln!(
+            "{} {}, requested by {}",
+            spec.kind, spec.params, spec.requested_by
+        );
         for event in &status.events {
             eprintln!("{}: {}", event.name, event.reason);
         }
-        if status.approval.is_some_and(|approval| approval.data_loss.is_some()) {
+        if status
+            .approval
+            .is_some_and(|approval| approval.data_loss.is_some())
+        {
             eprintln!("WARNING: acknowledged commits may be lost.");
         }
         confirm("The operation starts immediately. Approve?")?;

@@ -103,10 +103,17 @@ struct Verify {
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     match &args.command {
         Command::List(args) => list(args, context),
-        Command::Export(Export { format, after, file }) => {
+        Command::Export(Export {
+            format,
+            after,
+            file,
+        }) => {
             let host = dujiang_service::proc::hostname();
             let mut text = String::new();
-            for entry in fetch_all(context)?.iter().filter(|entry| entry.seq > *after) {
+            for entry in fetch_all(context)?
+                .iter()
+                .filter(|entry| entry.seq > *after)
+            {
                 text += &match format {
                     ExportFormat::Cef => cef::line(entry, &host, VERSION),
                     ExportFormat::Jsonl => serde_json::to_string(entry)
@@ -114,11 +121,17 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 };
                 text.push('\n');
             }
-            let Some(file) = file else { return output::bytes(text.as_bytes()) };
+            let Some(file) = file else {
+                return output::bytes(text.as_bytes());
+            };
             std::path::absolute(file)
                 .and_then(|path| files::write_durably(&path, text.as_bytes(), files::MODE_SECRET))
                 .map_err(|e| Failure::because(format!("cannot write {}", file.display()), &e))?;
-            output::line(format_args!("exported {} entries to {}", text.lines().count(), file.display()))
+            output::line(format_args!(
+                "exported {} entries to {}",
+                text.lines().count(),
+                file.display()
+            ))
         }
         Command::Verify(Verify { file, output }) => {
             let entries = match file {
@@ -131,9 +144,15 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 }
 
 fn list(args: &List, context: &Context) -> Result<(), Failure> {
-    let mut request =
-        context.client()?.request(Method::GET, "/v1/audit").query("limit", args.limit.to_string());
-    for (name, value) in [("user", &args.user), ("action", &args.action), ("result", &args.result)] {
+    let mut request = context
+        .client()?
+        .request(Method::GET, "/v1/audit")
+        .query("limit", args.limit.to_string());
+    for (name, value) in [
+        ("user", &args.user),
+        ("action", &args.action),
+        ("result", &args.result),
+    ] {
         if let Some(value) = value {
             request = request.query(name, value);
         }
@@ -153,8 +172,12 @@ fn fetch_all(context: &Context) -> Result<Vec<Entry>, Failure> {
         let mut entries = Vec::new();
         let mut next = None;
         loop {
-            let before = next.map(|next: u64| format!("&before={next}")).unwrap_or_default();
-            let page: AuditPage = client.get(&format!("/v1/audit?limit={PAGE_SIZE}{before}")).await?;
+            let before = next
+                .map(|next: u64| format!("&before={next}"))
+                .unwrap_or_default();
+            let page: AuditPage = client
+                .get(&format!("/v1/audit?limit={PAGE_SIZE}{before}"))
+                .await?;
             entries.extend(page.items);
             next = page.next;
             if next.is_none() {
@@ -174,7 +197,14 @@ fn read(file: &Path) -> Result<Vec<Entry>, Failure> {
         let line = line.map_err(|e| read_error(&e))?;
         let entry = serde_json::from_str(&line);
         entries.push(entry.map_err(|e| {
-            Failure::because(format!("line {} of {} is not an audit entry", number + 1, file.display()), &e)
+            Failure::because(
+                format!(
+                    "line {} of {} is not an audit entry",
+                    number + 1,
+                    file.display()
+                ),
+                &e,
+            )
         })?);
     }
     Ok(entries)
@@ -202,9 +232,15 @@ fn verify(entries: &[Entry], format: Format) -> Result<(), Failure> {
 }
 
 fn table(entries: &[Entry]) -> Table {
-    let mut table = Table::new(&["SEQ", "TIME", "USER", "SOURCE", "ACTION", "OBJECT", "RESULT"]);
+    let mut table = Table::new(&[
+        "SEQ", "TIME", "USER", "SOURCE", "ACTION", "OBJECT", "RESULT",
+    ]);
     for entry in entries {
-        let tone = if entry.result == DONE { Tone::Plain } else { Tone::Warning };
+        let tone = if entry.result == DONE {
+            Tone::Plain
+        } else {
+            Tone::Warning
+        };
         table.row([
             entry.seq.to_string().into(),
             format!("{:.0}", entry.at).into(),

@@ -55,7 +55,9 @@ enum Command {
         output: Format,
     },
     /// Write a month's charges as CSV in FOCUS 1.2
-    #[command(after_help = "Example:\n  dujiang billing export --scope emei --month 2026-11 > focus.csv")]
+    #[command(
+        after_help = "Example:\n  dujiang billing export --scope emei --month 2026-11 > focus.csv"
+    )]
     Export(Selection),
 }
 
@@ -72,10 +74,13 @@ struct Selection {
 impl Selection {
     fn request(&self, client: &Client, path: &str) -> Request {
         let parameters = [("scope", &self.scope), ("month", &self.month)];
-        let given = parameters.into_iter().filter_map(|(name, value)| Some((name, value.as_ref()?)));
-        given.fold(client.request(Method::GET, path).timeout(TIMEOUT), |request, (name, value)| {
-            request.query(name, value)
-        })
+        let given = parameters
+            .into_iter()
+            .filter_map(|(name, value)| Some((name, value.as_ref()?)));
+        given.fold(
+            client.request(Method::GET, path).timeout(TIMEOUT),
+            |request, (name, value)| request.query(name, value),
+        )
     }
 }
 
@@ -85,15 +90,23 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     context.block_on(async {
         match &args.command {
             Command::Costs { selection, output } => {
-                let report: CostReport = selection.request(client, "/v1/billing/costs").json().await?;
+                let report: CostReport = selection
+                    .request(client, "/v1/billing/costs")
+                    .json()
+                    .await?;
                 if *output == Format::Json {
                     output::json(&report)
                 } else {
                     print_costs(client, &report).await
                 }
             }
-            Command::Estimate { flavor, storage_gib, output } => {
-                let estimate = estimate(client, flavor.as_deref(), storage_gib.unwrap_or_default()).await?;
+            Command::Estimate {
+                flavor,
+                storage_gib,
+                output,
+            } => {
+                let estimate =
+                    estimate(client, flavor.as_deref(), storage_gib.unwrap_or_default()).await?;
                 if *output == Format::Json {
                     output::json(&estimate)
                 } else {
@@ -101,7 +114,13 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 }
             }
             Command::Export(selection) => {
-                output::response(selection.request(client, "/v1/billing/export").send().await?).await
+                output::response(
+                    selection
+                        .request(client, "/v1/billing/export")
+                        .send()
+                        .await?,
+                )
+                .await
             }
         }
     })
@@ -110,25 +129,47 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 async fn print_costs(client: &Client, report: &CostReport) -> Result<(), Failure> {
     let tenants = client.resources::<TenantSpec>().list(None).await?;
     // Four decimal places show the first seconds of usage.
-    let amount =
-        |cost: Decimal| Cell::from(format!("{:>12}", Decimal(cost.0 - cost.0 % (Decimal::ONE.0 / 10_000))));
+    let amount = |cost: Decimal| {
+        Cell::from(format!(
+            "{:>12}",
+            Decimal(cost.0 - cost.0 % (Decimal::ONE.0 / 10_000))
+        ))
+    };
     let mut table = Table::new(&["GROUP", "NAME", &format!("{:>12}", "COST"), "BUDGET"]);
     for (name, &cost) in &report.tenants {
-        let budget =
-            match tenants.iter().find(|tenant| tenant.name() == name).and_then(|tenant| tenant.spec.budget) {
-                Some(budget) if cost > budget.into() => Cell::new(format!("{budget}, exceeded"), Tone::Bad),
-                budget => budget.map(String::from).unwrap_or_default().into(),
-            };
+        let budget = match tenants
+            .iter()
+            .find(|tenant| tenant.name() == name)
+            .and_then(|tenant| tenant.spec.budget)
+        {
+            Some(budget) if cost > budget.into() => {
+                Cell::new(format!("{budget}, exceeded"), Tone::Bad)
+            }
+            budget => budget.map(String::from).unwrap_or_default().into(),
+        };
         table.row(["tenant".into(), name.into(), amount(cost), budget]);
     }
-    let unallocated =
-        Some(("tenant", "(unallocated)".to_owned(), report.unallocated)).filter(|(.., cost)| cost.0 != 0);
-    let scopes = report.scopes.iter().map(|(name, cost)| ("scope", name.clone(), *cost));
-    let meters = report.meters.iter().map(|(meter, cost)| ("meter", meter.to_string(), *cost));
+    let unallocated = Some(("tenant", "(unallocated)".to_owned(), report.unallocated))
+        .filter(|(.., cost)| cost.0 != 0);
+    let scopes = report
+        .scopes
+        .iter()
+        .map(|(name, cost)| ("scope", name.clone(), *cost));
+    let meters = report
+        .meters
+        .iter()
+        .map(|(meter, cost)| ("meter", meter.to_string(), *cost));
     for (group, name, cost) in unallocated.into_iter().chain(scopes).chain(meters) {
         table.row([group.into(), name.into(), amount(cost)]);
     }
-    table.row(["total".into(), report.currency.as_str().into(), amount(report.total)]);
-    output::line(format_args!("Usage from {:.0} to {:.0}", report.from, report.to))?;
+    table.row([
+        "total".into(),
+        report.currency.as_str().into(),
+        amount(report.total),
+    ]);
+    output::line(format_args!(
+        "Usage from {:.0} to {:.0}",
+        report.from, report.to
+    ))?;
     table.print()
 }

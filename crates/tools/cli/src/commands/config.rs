@@ -60,34 +60,57 @@ enum Command {
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let client = context.client()?;
     let response = match &args.command {
-        Command::Set { application, values, unset } => {
-            context.block_on(edit::<ConfigSpec>(&client, application, |old| {
-                let mut spec = old.map(|old| old.spec).unwrap_or_default();
-                spec.values.retain(|key, _| !unset.contains(key));
-                spec.values.extend(values.iter().cloned());
-                Ok(spec)
-            }))
-        }
-        Command::Rollback { application, number } => {
-            context.block_on(edit::<ConfigSpec>(&client, application, |old| {
-                let version =
-                    existing(old, application)?.status.history.into_iter().find(|it| it.version == *number);
-                let missing = || {
-                    Failure::failed(format!("version {number} is not kept"))
-                        .hint(format!("see `dujiang config history {application}`"))
-                };
-                Ok(ConfigSpec { values: version.ok_or_else(missing)?.values })
-            }))
-        }
+        Command::Set {
+            application,
+            values,
+            unset,
+        } => context.block_on(edit::<ConfigSpec>(&client, application, |old| {
+            let mut spec = old.map(|old| old.spec).unwrap_or_default();
+            spec.values.retain(|key, _| !unset.contains(key));
+            spec.values.extend(values.iter().cloned());
+            Ok(spec)
+        })),
+        Command::Rollback {
+            application,
+            number,
+        } => context.block_on(edit::<ConfigSpec>(&client, application, |old| {
+            let version = existing(old, application)?
+                .status
+                .history
+                .into_iter()
+                .find(|it| it.version == *number);
+            let missing = || {
+                Failure::failed(format!("version {number} is not kept"))
+                    .hint(format!("see `dujiang config history {application}`"))
+            };
+            Ok(ConfigSpec {
+                values: version.ok_or_else(missing)?.values,
+            })
+        })),
         Command::History { application } => {
-            let history = context.call(client.resources::<ConfigSpec>().get(application))?.status.history;
+            let history = context
+                .call(client.resources::<ConfigSpec>().get(application))?
+                .status
+                .history;
             if args.output == Format::Json {
                 return output::json(&history);
             }
             let mut table = Table::new(&["VERSION", "TIME", "BY", "VALUES"]);
             for it in history {
-                let values = format::join(it.values.iter().map(|(key, value)| format!("{key}={value}")));
-                table.row([it.version.to_string(), format!("{:.0}", it.at), it.by, values].map(Into::into));
+                let values = format::join(
+                    it.values
+                        .iter()
+                        .map(|(key, value)| format!("{key}={value}")),
+                );
+                table.row(
+                    [
+                        it.version.to_string(),
+                        format!("{:.0}", it.at),
+                        it.by,
+                        values,
+                    ]
+                    .map(Into::into),
+                );
             }
             return table.print();
         }

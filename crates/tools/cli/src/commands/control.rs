@@ -19,7 +19,9 @@ use crate::context::Context;
 
 /// Run a control server (started by `up`)
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  dujiang control --data /var/lib/dujiang --listen 127.0.1.1:7000")]
+#[command(
+    after_help = "Example:\n  dujiang control --data /var/lib/dujiang --listen 127.0.1.1:7000"
+)]
 pub struct Args {
     /// Server name, unique among the control servers
     #[arg(long, default_value = "control")]
@@ -44,7 +46,8 @@ pub struct Args {
 /// Returns the URL of the redb store in the data directory.
 fn default_store(context: &Context) -> Result<String, Failure> {
     let file = context.data().join(REDB_FILE);
-    std::fs::create_dir_all(dujiang_service::files::parent(&file)).map_err(Failure::file("create", &file))?;
+    std::fs::create_dir_all(dujiang_service::files::parent(&file))
+        .map_err(Failure::file("create", &file))?;
     Ok(format!("redb:{}", file.display()))
 }
 
@@ -80,14 +83,25 @@ fn trust(
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     logging::to_stderr();
     logging::abort_on_panic();
-    let store = args.store.clone().map_or_else(|| default_store(context), Ok)?;
+    let store = args
+        .store
+        .clone()
+        .map_or_else(|| default_store(context), Ok)?;
     let file = context.data().join("secret");
-    let secret = std::fs::read_to_string(&file)
-        .map_err(|e| Failure::because(format!("cannot read the platform's secret {}", file.display()), &e))?;
+    let secret = std::fs::read_to_string(&file).map_err(|e| {
+        Failure::because(
+            format!("cannot read the platform's secret {}", file.display()),
+            &e,
+        )
+    })?;
     let key = evidence_key::load_or_generate(context.data(), None)?;
-    let trust =
-        trust(args, context, Secret(secret.trim().to_owned()), install::control_files(context.data())?)
-            .map_err(|e| Failure::because("cannot load the platform CA", &e))?;
+    let trust = trust(
+        args,
+        context,
+        Secret(secret.trim().to_owned()),
+        install::control_files(context.data())?,
+    )
+    .map_err(|e| Failure::because("cannot load the platform CA", &e))?;
     let platform = trust.ca.platform().to_string();
     let signing = Signing { key, platform };
     let options = Options {

@@ -59,15 +59,38 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let progress = Progress::new();
     let drains = context.block_on(async {
         let (operation, drains): (_, DrainResult) = match args.command {
-            Command::Drain(_) => run_inline(&client, &Drain { dc: drain.dc.clone() }).await?,
-            Command::Undrain(_) => run_inline(&client, &Undrain { dc: drain.dc.clone() }).await?,
+            Command::Drain(_) => {
+                run_inline(
+                    &client,
+                    &Drain {
+                        dc: drain.dc.clone(),
+                    },
+                )
+                .await?
+            }
+            Command::Undrain(_) => {
+                run_inline(
+                    &client,
+                    &Undrain {
+                        dc: drain.dc.clone(),
+                    },
+                )
+                .await?
+            }
         };
         // The TTL is zero if no application uses DNS.
         if !drain.no_wait && drains.ttl_s > 0 {
-            wait_for_gateways(&client, drains.changed.then_some(operation.metadata.revision), &progress)
-                .await?;
+            wait_for_gateways(
+                &client,
+                drains.changed.then_some(operation.metadata.revision),
+                &progress,
+            )
+            .await?;
             if matches!(args.command, Command::Drain(_)) {
-                progress.update(format_args!("waiting {} s for the DNS TTL to expire", drains.ttl_s));
+                progress.update(format_args!(
+                    "waiting {} s for the DNS TTL to expire",
+                    drains.ttl_s
+                ));
                 tokio::time::sleep(Duration::from_secs(u64::from(drains.ttl_s))).await;
             }
         }
@@ -94,9 +117,15 @@ async fn wait_for_gateways(
     loop {
         let status: Status = client.get("/v1/status").await?;
         let required = *revision.get_or_insert(status.routing);
-        let outdated = status.gateways.iter().filter(|(_, gateway)| gateway.reporting);
-        let outdated =
-            outdated.filter(|(_, g)| g.report.as_ref().is_none_or(|report| report.table < required));
+        let outdated = status
+            .gateways
+            .iter()
+            .filter(|(_, gateway)| gateway.reporting);
+        let outdated = outdated.filter(|(_, g)| {
+            g.report
+                .as_ref()
+                .is_none_or(|report| report.table < required)
+        });
         let outdated: Vec<&str> = outdated.map(|(dc, _)| dc.as_str()).collect();
         if outdated.is_empty() {
             return Ok(());
@@ -108,7 +137,10 @@ async fn wait_for_gateways(
             ))
             .hint("the change is stored and will still take effect; check `dujiang status`"));
         }
-        progress.update(format_args!("waiting for the gateways of {}", outdated.join(", ")));
+        progress.update(format_args!(
+            "waiting for the gateways of {}",
+            outdated.join(", ")
+        ));
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -45,15 +45,25 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         if items.is_empty() {
             eprintln!("no {} found", kind.plural);
         } else if !args.yes && !args.options.dry_run {
-            confirm(&format!("Delete the {} {}?", kind.plural, format::join(items.iter().map(name))))?;
+            confirm(&format!(
+                "Delete the {} {}?",
+                kind.plural,
+                format::join(items.iter().map(name))
+            ))?;
         }
         for item in &items {
             if args.options.output == ResourceFormat::Yaml {
                 output::line("---")?;
             }
             // The revision ensures that the resource still has the selected labels.
-            delete(&args.options, &client, &kind.plural, name(item), item["metadata"]["revision"].as_u64())
-                .await?;
+            delete(
+                &args.options,
+                &client,
+                &kind.plural,
+                name(item),
+                item["metadata"]["revision"].as_u64(),
+            )
+            .await?;
         }
         Ok(())
     })

@@ -24,21 +24,35 @@ pub struct Args {
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let (documents, paint, mut lines) = (apply::read(&args.filename)?, Paint::stdout(), Vec::new());
-    context.block_on(apply::apply(&context.client()?, documents, true, |change| {
-        let [old, new] = change.writable_fields();
-        let fields = diff("", &old, &new, paint);
-        if change.old.is_none() || !fields.is_empty() {
-            lines.push(paint.bold(change.key) + if change.old.is_none() { " (new)" } else { "" });
-            lines.extend(fields);
-        }
-    }))?;
+    context.block_on(apply::apply(
+        &context.client()?,
+        documents,
+        true,
+        |change| {
+            let [old, new] = change.writable_fields();
+            let fields = diff("", &old, &new, paint);
+            if change.old.is_none() || !fields.is_empty() {
+                lines.push(
+                    paint.bold(change.key) + if change.old.is_none() { " (new)" } else { "" },
+                );
+                lines.extend(fields);
+            }
+        },
+    ))?;
     lines.iter().try_for_each(output::line)?;
-    if lines.is_empty() { Ok(()) } else { Err(Failure::silent(1)) }
+    if lines.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::silent(1))
+    }
 }
 
 /// Returns a `-` and a `+` line for each field that differs. Lists are compared as a whole.
 fn diff(path: &str, old: &Value, new: &Value, paint: Paint) -> Vec<String> {
-    if [old, new].iter().all(|value| value.is_object() || value.is_null()) {
+    if [old, new]
+        .iter()
+        .all(|value| value.is_object() || value.is_null())
+    {
         let fields = [old, new].into_iter().filter_map(Value::as_object);
         let keys: BTreeSet<_> = fields.flat_map(serde_json::Map::keys).collect();
         return keys
@@ -47,7 +61,13 @@ fn diff(path: &str, old: &Value, new: &Value, paint: Paint) -> Vec<String> {
             .collect();
     }
     let path = path.trim_start_matches('.');
-    let lines =
-        [(old, paint.red(format!("- {path}: {old}"))), (new, paint.green(format!("+ {path}: {new}")))];
-    lines.into_iter().filter(|(value, _)| old != new && !value.is_null()).map(|(_, line)| line).collect()
+    let lines = [
+        (old, paint.red(format!("- {path}: {old}"))),
+        (new, paint.green(format!("+ {path}: {new}"))),
+    ];
+    lines
+        .into_iter()
+        .filter(|(value, _)| old != new && !value.is_null())
+        .map(|(_, line)| line)
+        .collect()
 }

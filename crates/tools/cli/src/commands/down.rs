@@ -32,16 +32,19 @@ pub struct Args {
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let print = |data: &Path, stopped: bool, removed: bool, message: &str| match args.output {
-        Format::Json => {
-            output::json(&json!({"data": data.to_string_lossy(), "stopped": stopped, "removed": removed}))
-        }
+        Format::Json => output::json(
+            &json!({"data": data.to_string_lossy(), "stopped": stopped, "removed": removed}),
+        ),
         Format::Table => output::line(format_args!("{message} {}", data.display())),
     };
     let Some(data) = DataDir::find(context.data())? else {
         return print(context.data(), false, false, "there is no platform in");
     };
     if args.purge && !args.yes {
-        confirm(&format!("Stop the platform and permanently delete {}?", data.path().display()))?;
+        confirm(&format!(
+            "Stop the platform and permanently delete {}?",
+            data.path().display()
+        ))?;
     }
     let progress = Progress::new();
     progress.update(supervisor::STOPPING);
@@ -53,7 +56,20 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         data.check_intact()?;
     }
     progress.clear();
-    let state = if stopped { "platform stopped" } else { "the platform was not running" };
-    let outcome = if args.purge { "deleted" } else { "its data remains in" };
-    print(data.path(), stopped, args.purge, &format!("{state}; {outcome}"))
+    let state = if stopped {
+        "platform stopped"
+    } else {
+        "the platform was not running"
+    };
+    let outcome = if args.purge {
+        "deleted"
+    } else {
+        "its data remains in"
+    };
+    print(
+        data.path(),
+        stopped,
+        args.purge,
+        &format!("{state}; {outcome}"),
+    )
 }

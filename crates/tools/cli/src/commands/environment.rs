@@ -45,10 +45,19 @@ enum Command {
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let (Command::Create { name, zone, template, ttl, options }, client) =
-        (&args.command, &context.client()?);
-    let expires_at =
-        ttl.map(|ttl| Timestamp::from_second(Timestamp::now().as_second() + 1)?.checked_add(ttl)).transpose();
+    let (
+        Command::Create {
+            name,
+            zone,
+            template,
+            ttl,
+            options,
+        },
+        client,
+    ) = (&args.command, &context.client()?);
+    let expires_at = ttl
+        .map(|ttl| Timestamp::from_second(Timestamp::now().as_second() + 1)?.checked_add(ttl))
+        .transpose();
     let expires_at = expires_at.map_err(|error| Failure::usage(format!("--ttl: {error}")))?;
     let spec = EnvironmentSpec {
         zone: zone.clone(),
@@ -59,12 +68,16 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     context.block_on(async {
         let response = options.submit(client, name, &spec).await?;
         if !awaits_approval(&response) {
-            for machine in
-                client.dynamic(MachineSpec::PLURAL).list(Some(&format!("environment={name}"))).await?
+            for machine in client
+                .dynamic(MachineSpec::PLURAL)
+                .list(Some(&format!("environment={name}")))
+                .await?
             {
                 options.wait(client, MachineSpec::PLURAL, machine).await?;
             }
         }
-        options.finish(client, EnvironmentSpec::PLURAL, response).await
+        options
+            .finish(client, EnvironmentSpec::PLURAL, response)
+            .await
     })
 }

@@ -18,7 +18,9 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     /// Explain the verdict for one connection; exits with 1 if it is denied
-    #[command(after_help = "Example:\n  dujiang flow check emei-loans-dev-web emei-loans-prod-db 5432")]
+    #[command(
+        after_help = "Example:\n  dujiang flow check emei-loans-dev-web emei-loans-prod-db 5432"
+    )]
     Check {
         /// The source: an environment, a machine or an external system
         from: String,
@@ -37,15 +39,30 @@ enum Command {
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let Command::Check { from, to, port, udp, output } = &args.command;
-    let request =
-        context.client()?.request(Method::GET, "/v1/flows/check").query("from", from).query("to", to);
-    let request = request.query("port", port.to_string()).query("protocol", if *udp { "udp" } else { "tcp" });
+    let Command::Check {
+        from,
+        to,
+        port,
+        udp,
+        output,
+    } = &args.command;
+    let request = context
+        .client()?
+        .request(Method::GET, "/v1/flows/check")
+        .query("from", from)
+        .query("to", to);
+    let request = request
+        .query("port", port.to_string())
+        .query("protocol", if *udp { "udp" } else { "tcp" });
     let (verdict, paint): (FlowVerdict, _) = (context.call(request.json())?, Paint::stdout());
     if *output == Format::Json {
         output::json(&verdict)?;
     } else {
-        let result = if verdict.allowed { paint.green("allowed") } else { paint.red("denied") };
+        let result = if verdict.allowed {
+            paint.green("allowed")
+        } else {
+            paint.red("denied")
+        };
         output::line(format_args!("{result}: {}", verdict.reason))?;
         output::line(if verdict.enforced {
             "enforced: the engine has the current ACLs".to_owned()
@@ -56,5 +73,9 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             )
         })?;
     }
-    if verdict.allowed { Ok(()) } else { Err(Failure::silent(1)) }
+    if verdict.allowed {
+        Ok(())
+    } else {
+        Err(Failure::silent(1))
+    }
 }

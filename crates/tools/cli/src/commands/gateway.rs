@@ -68,9 +68,17 @@ impl FromStr for AccessLogArg {
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     logging::to_stderr();
-    let default_certificate = context.identity().filter(|_| !args.plain_http).map(PathBuf::from);
+    let default_certificate = context
+        .identity()
+        .filter(|_| !args.plain_http)
+        .map(PathBuf::from);
     let options = Options {
-        certificates: args.certificates.iter().cloned().chain(default_certificate).collect(),
+        certificates: args
+            .certificates
+            .iter()
+            .cloned()
+            .chain(default_certificate)
+            .collect(),
         control: context.required_controls()?,
         listen: args.listen,
         mesh: args.mesh,
@@ -78,7 +86,11 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         threads: usize::from(args.threads),
         access_log: args.access_log.0.clone(),
         response_journal: Some(args.cache.with_file_name(RESPONSES_FILE)),
-        ..Options::new(args.host.clone(), context.required_identity()?, args.cache.clone())
+        ..Options::new(
+            args.host.clone(),
+            context.required_identity()?,
+            args.cache.clone(),
+        )
     };
     dujiang_gateway::run(options).map_err(|e| Failure::because("the gateway failed", &e))
 }

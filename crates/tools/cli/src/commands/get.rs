@@ -45,14 +45,21 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             return watch(args, &client, &kind).await;
         }
         let items = args.selection.fetch(&client, &kind).await?;
-        let value = if args.selection.name.is_some() { json!(items[0]) } else { json!(items) };
+        let value = if args.selection.name.is_some() {
+            json!(items[0])
+        } else {
+            json!(items)
+        };
         args.output.print(&value, || {
             if items.is_empty() {
                 eprintln!("no {} found", kind.plural);
                 return Ok(());
             }
             let mut table = Table::new(&[]);
-            for cells in [headings(&kind)].into_iter().chain(items.iter().map(|item| row(&kind, item))) {
+            for cells in [headings(&kind)]
+                .into_iter()
+                .chain(items.iter().map(|item| row(&kind, item)))
+            {
                 table.row(cells.into_iter().map(Cell::from));
             }
             table.print()
@@ -62,28 +69,47 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 
 fn headings(kind: &KindInfo) -> Vec<String> {
     let columns = kind.columns.iter().map(|column| column.name.as_str());
-    ["NAME"].into_iter().chain(columns).chain(["AGE"]).map(str::to_uppercase).collect()
+    ["NAME"]
+        .into_iter()
+        .chain(columns)
+        .chain(["AGE"])
+        .map(str::to_uppercase)
+        .collect()
 }
 
 fn row(kind: &KindInfo, resource: &Value) -> Vec<String> {
     let created_at = text(&resource["metadata"]["created_at"]).parse();
     let age = created_at.map_or_else(|_| "-".to_owned(), |at| format::age(Timestamp::now(), at));
     let columns = kind.columns.iter().map(|column| column.cell(resource));
-    [name(resource).to_owned()].into_iter().chain(columns).chain([age]).collect()
+    [name(resource).to_owned()]
+        .into_iter()
+        .chain(columns)
+        .chain([age])
+        .collect()
 }
 
 async fn watch(args: &Args, client: &Client, kind: &KindInfo) -> Result<(), Failure> {
     let connect = async || {
-        let request = client.request(Method::GET, "/v1/watch").query("kinds", &kind.plural);
+        let request = client
+            .request(Method::GET, "/v1/watch")
+            .query("kinds", &kind.plural);
         let selector = args.selection.selector.iter();
-        selector.fold(request, |request, selector| request.query("selector", selector)).events().await
+        selector
+            .fold(request, |request, selector| {
+                request.query("selector", selector)
+            })
+            .events()
+            .await
     };
     let (mut events, mut resources, mut widths) = (connect().await?, BTreeMap::new(), Vec::new());
     loop {
         while let Ok(event) = events.next().await {
             let mut changes = update(&mut resources, &event)?;
             changes.retain(|(_, item)| {
-                args.selection.name.as_ref().is_none_or(|selected| selected == name(item))
+                args.selection
+                    .name
+                    .as_ref()
+                    .is_none_or(|selected| selected == name(item))
             });
             print_changes(&changes, args.output, kind, &mut widths)?;
         }
@@ -107,16 +133,21 @@ fn update(
     let (items, deleted): (Vec<Value>, Vec<String>) = match event.name.as_str() {
         "snapshot" => {
             let items = event.json::<ResourceList<Value>>()?.items;
-            let deleted =
-                resources.keys().filter(|old| items.iter().all(|item| name(item) != *old)).cloned().collect();
+            let deleted = resources
+                .keys()
+                .filter(|old| items.iter().all(|item| name(item) != *old))
+                .cloned()
+                .collect();
             (items, deleted)
         }
         "put" => (vec![event.json()?], Vec::new()),
         "delete" => (Vec::new(), vec![event.json::<Deleted>()?.name]),
         _ => return Ok(Vec::new()),
     };
-    let mut changes: Vec<_> =
-        deleted.iter().filter_map(|name| Some(("deleted", resources.remove(name)?))).collect();
+    let mut changes: Vec<_> = deleted
+        .iter()
+        .filter_map(|name| Some(("deleted", resources.remove(name)?)))
+        .collect();
     for item in items {
         match resources.insert(name(&item).to_owned(), item.clone()) {
             None => changes.push(("added", item)),
@@ -134,23 +165,35 @@ fn print_changes(
     kind: &KindInfo,
     widths: &mut Vec<usize>,
 ) -> Result<(), Failure> {
-    let mut documents = changes.iter().map(|(event, resource)| json!({"event": event, "resource": resource}));
+    let mut documents = changes
+        .iter()
+        .map(|(event, resource)| json!({"event": event, "resource": resource}));
     match format {
         ResourceFormat::Json => documents.try_for_each(|document| output::json_line(&document)),
         ResourceFormat::Yaml => {
             documents.try_for_each(|document| output::line("---").and(output::yaml(&document)))
         }
         ResourceFormat::Table => {
-            let (header, mut table) = (widths.is_empty().then(|| ("EVENT", headings(kind))), Table::new(&[]));
-            for (event, cells) in
-                header.into_iter().chain(changes.iter().map(|(event, item)| (*event, row(kind, item))))
-            {
+            let (header, mut table) = (
+                widths.is_empty().then(|| ("EVENT", headings(kind))),
+                Table::new(&[]),
+            );
+            for (event, cells) in header.into_iter().chain(
+                changes
+                    .iter()
+                    .map(|(event, item)| (*event, row(kind, item))),
+            ) {
                 widths.resize(cells.len(), 0);
                 let padded = cells.iter().zip(&mut *widths).map(|(cell, width)| {
                     *width = cell.chars().count().max(*width);
                     format!("{cell:0$}", *width)
                 });
-                table.row([format!("{event:8}")].into_iter().chain(padded).map(Cell::from));
+                table.row(
+                    [format!("{event:8}")]
+                        .into_iter()
+                        .chain(padded)
+                        .map(Cell::from),
+                );
             }
             table.print()
         }
@@ -171,10 +214,19 @@ mod tests {
                 data: json!({"revision": 1, "items": items}).to_string(),
             };
             format::join(
-                update(&mut resources, &event).unwrap().iter().map(|(e, item)| format!("{e} {}", name(item))),
+                update(&mut resources, &event)
+                    .unwrap()
+                    .iter()
+                    .map(|(e, item)| format!("{e} {}", name(item))),
             )
         };
-        assert_eq!(snapshot([("a", 1), ("b", 1), ("c", 1)]), "added a, added b, added c");
-        assert_eq!(snapshot([("b", 1), ("c", 2), ("d", 1)]), "deleted a, modified c, added d");
+        assert_eq!(
+            snapshot([("a", 1), ("b", 1), ("c", 1)]),
+            "added a, added b, added c"
+        );
+        assert_eq!(
+            snapshot([("b", 1), ("c", 2), ("d", 1)]),
+            "deleted a, modified c, added d"
+        );
     }
 }

@@ -21,7 +21,9 @@ pub fn run(args: &[OsString]) -> Option<ExitCode> {
     let result = match (stage, rest.as_slice()) {
         ("guard", ["--spec", spec]) => guard::run(Path::new(spec)).map(drop),
         ("exec-postgres", ["--spec", spec, "--guard", pid]) => {
-            let Ok(pid) = pid.parse() else { return Some(usage_error()) };
+            let Ok(pid) = pid.parse() else {
+                return Some(usage_error());
+            };
             guard::exec(Path::new(spec), pid).map(|never| match never {})
         }
         _ => return Some(usage_error()),
@@ -29,7 +31,10 @@ pub fn run(args: &[OsString]) -> Option<ExitCode> {
     Some(match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            let cause = error.source().map(|source| format!(": {source}")).unwrap_or_default();
+            let cause = error
+                .source()
+                .map(|source| format!(": {source}"))
+                .unwrap_or_default();
             eprintln!("error: {error}{cause}");
             ExitCode::FAILURE
         }

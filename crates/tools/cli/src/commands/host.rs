@@ -31,7 +31,9 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     /// Register a host, so that it can join with a token
-    #[command(after_help = "Example:\n  dujiang host add chengdu-1c --dc chengdu-1 --address 10.1.0.13")]
+    #[command(
+        after_help = "Example:\n  dujiang host add chengdu-1c --dc chengdu-1 --address 10.1.0.13"
+    )]
     Add(Add),
     /// Stop placing replicas on a host
     #[command(after_help = "Example:\n  dujiang host cordon chengdu-1a")]
@@ -98,17 +100,42 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 None,
             ));
         }
-        Command::Cordon(it) => (OperationSpec::new(&CordonHost { host: it.host.clone() }), &it.options),
-        Command::Uncordon(it) => (OperationSpec::new(&UncordonHost { host: it.host.clone() }), &it.options),
-        Command::Drain(it) => (OperationSpec::new(&DrainHost { host: it.host.clone() }), &it.options),
+        Command::Cordon(it) => (
+            OperationSpec::new(&CordonHost {
+                host: it.host.clone(),
+            }),
+            &it.options,
+        ),
+        Command::Uncordon(it) => (
+            OperationSpec::new(&UncordonHost {
+                host: it.host.clone(),
+            }),
+            &it.options,
+        ),
+        Command::Drain(it) => (
+            OperationSpec::new(&DrainHost {
+                host: it.host.clone(),
+            }),
+            &it.options,
+        ),
     };
     operations::start(&spec, options, context)
 }
 
 fn add(args: &Add, context: &Context) -> Result<(), Failure> {
-    let (name, capacity) =
-        (&args.host, HostCapacity { databases: args.databases, ..HostCapacity::default() });
-    let spec = HostSpec { dc: args.dc.clone(), address: args.address, control: args.control_host, capacity };
+    let (name, capacity) = (
+        &args.host,
+        HostCapacity {
+            databases: args.databases,
+            ..HostCapacity::default()
+        },
+    );
+    let spec = HostSpec {
+        dc: args.dc.clone(),
+        address: args.address,
+        control: args.control_host,
+        capacity,
+    };
     let (client, document) = (context.client()?, json!({"spec": spec}));
     let host = context.call(client.dynamic(HostSpec::PLURAL).put(
         name.as_str(),

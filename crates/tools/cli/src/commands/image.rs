@@ -24,7 +24,9 @@ enum Command {
     /// Check and convert a root file system or disk, and store it in pools
     ///
     /// The Image resource must exist. Machines that were created from earlier content are not affected.
-    #[command(after_help = "Example:\n  dujiang image upload debian --from debian.qcow2 --pool dev-chengdu")]
+    #[command(
+        after_help = "Example:\n  dujiang image upload debian --from debian.qcow2 --pool dev-chengdu"
+    )]
     Upload {
         /// The image
         name: String,
@@ -42,15 +44,31 @@ enum Command {
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let (Command::Upload { name, from, pool, output }, client) = (&args.command, context.client()?);
+    let (
+        Command::Upload {
+            name,
+            from,
+            pool,
+            output,
+        },
+        client,
+    ) = (&args.command, context.client()?);
     context.block_on(async {
-        let (images, pools) = (client.resources::<ImageSpec>(), client.resources::<PoolSpec>());
-        let mut selected = if pool.is_empty() { pools.list(None).await? } else { Vec::new() };
+        let (images, pools) = (
+            client.resources::<ImageSpec>(),
+            client.resources::<PoolSpec>(),
+        );
+        let mut selected = if pool.is_empty() {
+            pools.list(None).await?
+        } else {
+            Vec::new()
+        };
         for name in pool {
             selected.push(pools.get(name).await?);
         }
         if selected.is_empty() {
-            return Err(Failure::rejected("there is no pool to store the image").hint("create a Pool first"));
+            return Err(Failure::rejected("there is no pool to store the image")
+                .hint("create a Pool first"));
         }
         let converted = disk_image::convert(from, images.get(name).await?.spec.kind, GIB_MAX)?;
         for pool in &selected {
@@ -64,6 +82,10 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 output::line(format_args!("images/{name} uploaded to {}", pool.name()))?;
             }
         }
-        if *output == Format::Json { output::json(&images.get(name).await?) } else { Ok(()) }
+        if *output == Format::Json {
+            output::json(&images.get(name).await?)
+        } else {
+            Ok(())
+        }
     })
 }

@@ -35,13 +35,26 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub fn run(Args { file, host, secret, options }: &Args, context: &Context) -> Result<(), Failure> {
+pub fn run(
+    Args {
+        file,
+        host,
+        secret,
+        options,
+    }: &Args,
+    context: &Context,
+) -> Result<(), Failure> {
     if let Some(file) = secret {
         DataDir::import_secret(context.data(), file)?;
     }
     let progress = Progress::new();
-    let (manifest, first_user) =
-        context.block_on(install::init(file, host, context.data(), options.service(), &progress))?;
+    let (manifest, first_user) = context.block_on(install::init(
+        file,
+        host,
+        context.data(),
+        options.service(),
+        &progress,
+    ))?;
     progress.clear();
     let (platform, console) = (&manifest.platform, manifest.console_urls());
     if options.output == Format::Json {
@@ -59,5 +72,7 @@ pub fn run(Args { file, host, secret, options }: &Args, context: &Context) -> Re
             user.name, user.one_time_password
         ))?;
     }
-    output::line("for each other host, run `dujiang token create --host NAME --out NAME.token` here")
+    output::line(
+        "for each other host, run `dujiang token create --host NAME --out NAME.token` here",
+    )
 }

@@ -31,20 +31,35 @@ pub struct Args {
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let (token, control, progress) =
-        (token::read(&args.token)?, context.required_controls()?, Progress::new());
-    let absolute = |file: &PathBuf| std::fs::canonicalize(file).map_err(Failure::file("read", file));
-    let certificate = args.console_certificate.as_ref().map(absolute).transpose()?;
+    let (token, control, progress) = (
+        token::read(&args.token)?,
+        context.required_controls()?,
+        Progress::new(),
+    );
+    let absolute =
+        |file: &PathBuf| std::fs::canonicalize(file).map_err(Failure::file("read", file));
+    let certificate = args
+        .console_certificate
+        .as_ref()
+        .map(absolute)
+        .transpose()?;
     let service = args.options.service();
-    let host =
-        context.block_on(install::join(&token, &control, certificate, context.data(), service, &progress))?;
+    let host = context.block_on(install::join(
+        &token,
+        &control,
+        certificate,
+        context.data(),
+        service,
+        &progress,
+    ))?;
     progress.clear();
     match args.options.output {
         Format::Json => {
             output::json(&json!({"platform": host.platform, "host": host.name, "spec": host.spec}))
         }
-        Format::Table => {
-            output::line(format_args!("{} joined {} in {}", host.name, host.platform, host.spec.dc))
-        }
+        Format::Table => output::line(format_args!(
+            "{} joined {} in {}",
+            host.name, host.platform, host.spec.dc
+        )),
     }
 }

@@ -56,7 +56,9 @@ fn parse_time(text: &str) -> Result<Timestamp, String> {
         return Ok(time);
     }
     let ago = crate::format::parse_duration(text).map_err(|_| {
-        format!("{text:?} is neither a timestamp (2026-12-18T19:20:00Z) nor a duration (10m, 2h, 3d)")
+        format!(
+            "{text:?} is neither a timestamp (2026-12-18T19:20:00Z) nor a duration (10m, 2h, 3d)"
+        )
     })?;
     Timestamp::now().checked_sub(ago).map_err(|e| e.to_string())
 }
@@ -72,13 +74,23 @@ pub(super) fn run(
     let client = context.client()?;
     context.block_on(async {
         // Subscribe before searching, so that no line falls between the two.
-        let tail =
-            if follow { Some(request(&client, "/v1/logs/tail", filters).events().await?) } else { None };
+        let tail = if follow {
+            Some(request(&client, "/v1/logs/tail", filters).events().await?)
+        } else {
+            None
+        };
         let (mut lines, mut before) = (Vec::new(), None);
         while lines.len() < count {
-            let paging =
-                [("limit", Some((count - lines.len()).min(PAGE_SIZE).to_string())), ("before", before)];
-            let page: Page = request(&client, "/v1/logs", &[filters, &paging].concat()).json().await?;
+            let paging = [
+                (
+                    "limit",
+                    Some((count - lines.len()).min(PAGE_SIZE).to_string()),
+                ),
+                ("before", before),
+            ];
+            let page: Page = request(&client, "/v1/logs", &[filters, &paging].concat())
+                .json()
+                .await?;
             lines.extend(page.lines);
             before = page.next;
             if before.is_none() {
@@ -99,8 +111,13 @@ pub(super) fn run(
 }
 
 fn request(client: &Client, path: &str, filters: &[Filter]) -> Request {
-    let parameters = filters.iter().filter_map(|(name, value)| Some((name, value.as_ref()?)));
-    parameters.fold(client.request(Method::GET, path), |request, (name, value)| request.query(name, value))
+    let parameters = filters
+        .iter()
+        .filter_map(|(name, value)| Some((name, value.as_ref()?)));
+    parameters.fold(
+        client.request(Method::GET, path),
+        |request, (name, value)| request.query(name, value),
+    )
 }
 
 fn show(line: &Line, format: Format) -> Result<(), Failure> {

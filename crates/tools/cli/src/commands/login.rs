@@ -65,9 +65,19 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         let read = io::stdin().take(TOKEN_BYTES_MAX).read_to_string(&mut token);
         read.map_err(|e| Failure::because("cannot read the token", &e))?;
         let token = token.trim().to_owned();
-        let login = Login { console, ca_file, user: String::new(), token, expires_at: Timestamp::UNIX_EPOCH };
+        let login = Login {
+            console,
+            ca_file,
+            user: String::new(),
+            token,
+            expires_at: Timestamp::UNIX_EPOCH,
+        };
         let session: Session = context.call(login.client()?.get("/v1/session"))?;
-        Login { user: session.user, expires_at: session.expires_at.unwrap_or_default(), ..login }
+        Login {
+            user: session.user,
+            expires_at: session.expires_at.unwrap_or_default(),
+            ..login
+        }
     } else {
         let user = match &args.user {
             Some(user) => user.clone(),
@@ -76,7 +86,10 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         context.block_on(sign_in(console, ca_file, user, args.ttl))?
     };
     login.write()?;
-    output::line(format_args!("signed in as {} until {:.0}", login.user, login.expires_at))
+    output::line(format_args!(
+        "signed in as {} until {:.0}",
+        login.user, login.expires_at
+    ))
 }
 
 /// Returns the CA file for an HTTPS URL. Plain HTTP is accepted only for loopback addresses.
@@ -84,7 +97,10 @@ fn resolve_ca_file(args: &Args) -> Result<Option<PathBuf>, Failure> {
     let url = &args.console;
     let parsed = Url::parse(url).ok();
     let host = parsed.as_ref().and_then(Url::host_str).unwrap_or_default();
-    let is_loopback = host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
+    let is_loopback = host == "localhost"
+        || host
+            .parse()
+            .is_ok_and(|address: IpAddr| address.is_loopback());
     match (parsed.as_ref().map(Url::scheme), &args.ca_file) {
         // Later commands may run in another working directory.
         (Some("https"), Some(file)) => std::path::absolute(file)
@@ -119,7 +135,12 @@ async fn sign_in(
     let password = prompt_password("Password: ")?;
     let open_session = async |code: String| {
         let credentials = json!({"user": user, "password": password, "code": code});
-        client.request(Method::POST, "/v1/session").body(&credentials).timeout(TIMEOUT).send().await
+        client
+            .request(Method::POST, "/v1/session")
+            .body(&credentials)
+            .timeout(TIMEOUT)
+            .send()
+            .await
     };
     let response = match open_session(String::new()).await {
         Err(dujiang_client::Error::Problem(problem)) if problem.code == Code::CodeRequired => {
@@ -130,11 +151,15 @@ async fn sign_in(
         }
         response => response?,
     };
-    let cookie =
-        response.headers().get("set-cookie").and_then(|value| value.to_str().ok()?.split(';').next());
+    let cookie = response
+        .headers()
+        .get("set-cookie")
+        .and_then(|value| value.to_str().ok()?.split(';').next());
     let cookie = cookie.unwrap_or_default().to_owned();
-    let session: Session =
-        response.json().await.map_err(|e| Failure::because("cannot decode the session", &e))?;
+    let session: Session = response
+        .json()
+        .await
+        .map_err(|e| Failure::because("cannot decode the session", &e))?;
     if session.must_change_password {
         return Err(Failure::rejected(format!("{user} has a one-time password"))
             .hint(format!("change it in the console first: {console}")));
@@ -145,10 +170,22 @@ async fn sign_in(
         ttl_s: u32::try_from(ttl.as_secs()).unwrap_or(u32::MAX),
     };
     let in_session = |method, path: &str| {
-        client.request(method, path).header("cookie", &cookie).header("x-csrf-token", &session.csrf)
+        client
+            .request(method, path)
+            .header("cookie", &cookie)
+            .header("x-csrf-token", &session.csrf)
     };
-    let created = in_session(Method::POST, &format!("/v1/users/{user}/tokens")).body(&request).json().await;
+    let created = in_session(Method::POST, &format!("/v1/users/{user}/tokens"))
+        .body(&request)
+        .json()
+        .await;
     drop(in_session(Method::DELETE, "/v1/session").send().await);
     let AccessTokenResponse { token, secret } = created?;
-    Ok(Login { console, ca_file, user, token: secret, expires_at: token.expires_at })
+    Ok(Login {
+        console,
+        ca_file,
+        user,
+        token: secret,
+        expires_at: token.expires_at,
+    })
 }

@@ -18,14 +18,21 @@ pub fn run(_: &Args, context: &Context) -> Result<(), Failure> {
         return output::line("not signed in");
     };
     let revoked = context.block_on(async {
-        match login.client()?.request(Method::DELETE, "/v1/session").send().await {
+        match login
+            .client()?
+            .request(Method::DELETE, "/v1/session")
+            .send()
+            .await
+        {
             Err(error) if error.status() != Some(401) => Err(error.into()),
             _ => Ok(()),
         }
     });
     Login::delete()?;
     let expiry = login.expires_at;
-    let hint = format!("the token stays valid until {expiry:.0}; revoke it with `dujiang user token delete`");
+    let hint = format!(
+        "the token stays valid until {expiry:.0}; revoke it with `dujiang user token delete`"
+    );
     revoked.map_err(|failure| failure.hint(hint))?;
     output::line(format_args!("{} is signed out", login.user))
 }

@@ -79,14 +79,23 @@ struct Entry<'a> {
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let mut filters = args.search.filters();
     if filters.iter().any(|(_, value)| value.is_some()) {
-        filters.extend([("process", args.name.clone()), ("dc", args.dc.as_ref().map(ToString::to_string))]);
+        filters.extend([
+            ("process", args.name.clone()),
+            ("dc", args.dc.as_ref().map(ToString::to_string)),
+        ]);
         return log_search::run(&filters, args.lines, args.follow, args.output, context);
     }
     let mut logs = find(context.data(), args.name.as_deref(), args.dc.as_ref());
     if logs.is_empty() {
-        let dc = args.dc.as_ref().map(|dc| format!(" of {dc}")).unwrap_or_default();
-        let description =
-            args.name.as_ref().map_or_else(|| "log".to_owned(), |name| format!("log called {name}"));
+        let dc = args
+            .dc
+            .as_ref()
+            .map(|dc| format!(" of {dc}"))
+            .unwrap_or_default();
+        let description = args
+            .name
+            .as_ref()
+            .map_or_else(|| "log".to_owned(), |name| format!("log called {name}"));
         return Err(Failure::failed(format!(
             "there is no {description}{dc} in {}",
             context.data().display()
@@ -118,7 +127,11 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 fn show(log: &LogFile, text: &str, format: Format) -> Result<(), Failure> {
     let label = Paint::stdout().cyan(log.label());
     text.lines().try_for_each(|line| match format {
-        Format::Json => output::json_line(&Entry { dc: log.dc.as_deref(), process: &log.process, line }),
+        Format::Json => output::json_line(&Entry {
+            dc: log.dc.as_deref(),
+            process: &log.process,
+            line,
+        }),
         Format::Table => output::line(format_args!("{label} | {}", dujiang_logs::readable(line))),
     })
 }
@@ -130,7 +143,10 @@ fn find(data: &Path, name: Option<&str>, dc: Option<&DcId>) -> Vec<LogFile> {
         logs.extend(logs_in(&data.join("log"), None));
     }
     for dir in entries(&data.join("dc")) {
-        let dc_name = dir.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
+        let dc_name = dir
+            .file_name()
+            .map(|name| name.to_string_lossy().into_owned())
+            .unwrap_or_default();
         if dc.is_none_or(|dc| dc.as_str() == dc_name) {
             logs.extend(logs_in(&dir.join("log"), Some(&dc_name)));
         }
@@ -140,10 +156,17 @@ fn find(data: &Path, name: Option<&str>, dc: Option<&DcId>) -> Vec<LogFile> {
 }
 
 fn logs_in(dir: &Path, dc: Option<&str>) -> Vec<LogFile> {
-    let logs = entries(dir).into_iter().filter(|path| path.extension().is_some_and(|ext| ext == "log"));
+    let logs = entries(dir)
+        .into_iter()
+        .filter(|path| path.extension().is_some_and(|ext| ext == "log"));
     let files = logs.filter_map(|path| {
         let process = path.file_stem()?.to_string_lossy().into_owned();
-        Some(LogFile { dc: dc.map(str::to_owned), process, path, offset: 0 })
+        Some(LogFile {
+            dc: dc.map(str::to_owned),
+            process,
+            path,
+            offset: 0,
+        })
     });
     files.collect()
 }
@@ -157,7 +180,10 @@ fn entries(dir: &Path) -> Vec<PathBuf> {
 impl LogFile {
     /// The line prefix, such as `control` or `chengdu-1/gateway`.
     fn label(&self) -> String {
-        self.dc.as_ref().map_or_else(|| self.process.clone(), |dc| format!("{dc}/{}", self.process))
+        self.dc.as_ref().map_or_else(
+            || self.process.clone(),
+            |dc| format!("{dc}/{}", self.process),
+        )
     }
 
     /// Reads the last `lines` lines.
@@ -178,8 +204,9 @@ impl LogFile {
         if self.size() < self.offset {
             self.offset = 0; // The file was rotated.
         }
-        let read_error =
-            |e: &std::io::Error| Failure::because(format!("cannot read {}", self.path.display()), e);
+        let read_error = |e: &std::io::Error| {
+            Failure::because(format!("cannot read {}", self.path.display()), e)
+        };
         let mut file = match File::open(&self.path) {
             Ok(file) => file,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(String::new()),
@@ -191,7 +218,10 @@ impl LogFile {
             .and_then(|_| file.take(CHUNK_BYTES).read_to_end(&mut bytes));
         read.map_err(|e| read_error(&e))?;
         // Leave a partially written line for the next read.
-        let end = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+        let end = bytes
+            .iter()
+            .rposition(|byte| *byte == b'\n')
+            .map_or(0, |end| end + 1);
         self.offset += u64::try_from(end).unwrap_or_default();
         Ok(String::from_utf8_lossy(&bytes[..end]).into_owned())
     }
@@ -213,10 +243,24 @@ mod tests {
         std::fs::create_dir_all(dir.path().join("dc/chengdu-1/log")).unwrap();
         std::fs::write(dir.path().join("log/control.log"), "a\nb\nc\nhalf").unwrap();
         std::fs::write(dir.path().join("dc/chengdu-1/log/gateway.log"), "g\n").unwrap();
-        let labels = |logs: Vec<LogFile>| logs.into_iter().map(|log| log.label()).collect::<Vec<_>>();
-        assert_eq!(labels(find(dir.path(), None, None)), ["control", "chengdu-1/gateway"]);
-        assert_eq!(labels(find(dir.path(), Some("gate"), None)), ["chengdu-1/gateway"]);
-        assert!(find(dir.path(), Some("control"), DcId::new("chengdu-1").ok().as_ref()).is_empty());
+        let labels =
+            |logs: Vec<LogFile>| logs.into_iter().map(|log| log.label()).collect::<Vec<_>>();
+        assert_eq!(
+            labels(find(dir.path(), None, None)),
+            ["control", "chengdu-1/gateway"]
+        );
+        assert_eq!(
+            labels(find(dir.path(), Some("gate"), None)),
+            ["chengdu-1/gateway"]
+        );
+        assert!(
+            find(
+                dir.path(),
+                Some("control"),
+                DcId::new("chengdu-1").ok().as_ref()
+            )
+            .is_empty()
+        );
         let mut log = find(dir.path(), Some("control"), None).remove(0);
         assert_eq!(log.tail(2).unwrap(), "b\nc\n");
         let mut file = File::options().append(true).open(&log.path).unwrap();

@@ -80,7 +80,9 @@ enum Command {
         flavor: String,
     },
     /// Run a command as root for up to 15 seconds, and exit with its status
-    #[command(after_help = "Example:\n  dujiang machine exec emei-loans-dev-web -- cat /etc/os-release")]
+    #[command(
+        after_help = "Example:\n  dujiang machine exec emei-loans-dev-web -- cat /etc/os-release"
+    )]
     Exec {
         /// The machine
         name: String,
@@ -117,7 +119,11 @@ impl NewMachine {
     fn spec(&self) -> MachineSpec {
         MachineSpec {
             flavor: self.flavor.clone(),
-            kind: if self.vm { MachineType::VirtualMachine } else { MachineType::Container },
+            kind: if self.vm {
+                MachineType::VirtualMachine
+            } else {
+                MachineType::Container
+            },
             network: self.network.clone(),
             anti_affinity: self.anti_affinity.clone(),
             ..MachineSpec::default()
@@ -134,7 +140,11 @@ struct Existing {
 }
 
 impl Existing {
-    async fn update(&self, client: &Client, change: impl Fn(&mut MachineSpec)) -> Result<(), Failure> {
+    async fn update(
+        &self,
+        client: &Client,
+        change: impl Fn(&mut MachineSpec),
+    ) -> Result<(), Failure> {
         self.options.update(client, &self.name, change).await
     }
 }
@@ -145,36 +155,77 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let read = |file: &PathBuf| std::fs::read_to_string(file).map_err(Failure::file("read", file));
     context.block_on(async {
         match &args.command {
-            Command::Create { machine, image, ssh_key, user_data } => {
+            Command::Create {
+                machine,
+                image,
+                ssh_key,
+                user_data,
+            } => {
                 let ssh_keys = ssh_key
                     .iter()
                     .map(|file| Ok(read(file)?.trim().to_owned()))
                     .collect::<Result<_, Failure>>()?;
-                let user_data = user_data.as_ref().map(read).transpose()?.unwrap_or_default();
-                let spec = MachineSpec { image: Some(image.clone()), ssh_keys, user_data, ..machine.spec() };
+                let user_data = user_data
+                    .as_ref()
+                    .map(read)
+                    .transpose()?
+                    .unwrap_or_default();
+                let spec = MachineSpec {
+                    image: Some(image.clone()),
+                    ssh_keys,
+                    user_data,
+                    ..machine.spec()
+                };
                 announce_cost(client, Some(&machine.flavor), 0).await;
                 machine.options.create(client, &machine.name, &spec).await
             }
             Command::Import { machine, from } => import(client, machine, from).await,
-            Command::Start(machine) => machine.update(client, |spec| spec.power = Power::Running).await,
-            Command::Stop(machine) => machine.update(client, |spec| spec.power = Power::Stopped).await,
+            Command::Start(machine) => {
+                machine
+                    .update(client, |spec| spec.power = Power::Running)
+                    .await
+            }
+            Command::Stop(machine) => {
+                machine
+                    .update(client, |spec| spec.power = Power::Stopped)
+                    .await
+            }
             Command::Resize { machine, flavor } => {
                 announce_cost(client, Some(flavor), 0).await;
-                machine.update(client, |spec| spec.flavor.clone_from(flavor)).await
+                machine
+                    .update(client, |spec| spec.flavor.clone_from(flavor))
+                    .await
             }
-            Command::Exec { name, command, output } => exec(client, name, command, *output).await,
+            Command::Exec {
+                name,
+                command,
+                output,
+            } => exec(client, name, command, *output).await,
         }
     })
 }
 
 async fn import(client: &Client, machine: &NewMachine, source: &Path) -> Result<(), Failure> {
-    let (NewMachine { name, flavor, options, .. }, spec) = (machine, machine.spec());
+    let (
+        NewMachine {
+            name,
+            flavor,
+            options,
+            ..
+        },
+        spec,
+    ) = (machine, machine.spec());
     let machines = client.dynamic(MachineSpec::PLURAL);
     let existing = machines
         .get_opt(name)
         .await?
         .filter(|it| it["spec"]["image"].is_null() && it["status"]["provisioned"].is_null());
-    let disk_gib = client.resources::<FlavorSpec>().get(flavor).await?.spec.disk_gib;
+    let disk_gib = client
+        .resources::<FlavorSpec>()
+        .get(flavor)
+        .await?
+        .spec
+        .disk_gib;
     let converted = disk_image::convert(source, spec.kind, disk_gib)?;
     announce_cost(client, Some(flavor), 0).await;
     let is_new = existing.is_none();
@@ -185,23 +236,41 @@ async fn import(client: &Client, machine: &NewMachine, source: &Path) -> Result<
     if options.dry_run || awaits_approval(&response) {
         return options.finish(client, MachineSpec::PLURAL, response).await;
     }
-    if let Err(failure) =
-        provision::upload(client, &format!("/v1/machines/{name}/content"), &converted.file).await
+    if let Err(failure) = provision::upload(
+        client,
+        &format!("/v1/machines/{name}/content"),
+        &converted.file,
+    )
+    .await
     {
         if is_new && machines.delete(name, None).await.is_ok() {
             return Err(failure);
         }
-        return Err(
-            failure.hint(format!("{name} still waits for its disk; run the command again, or delete it"))
-        );
+        return Err(failure.hint(format!(
+            "{name} still waits for its disk; run the command again, or delete it"
+        )));
     }
-    options.finish(client, MachineSpec::PLURAL, machines.get(name).await?).await
+    options
+        .finish(client, MachineSpec::PLURAL, machines.get(name).await?)
+        .await
 }
 
-async fn exec(client: &Client, name: &str, command: &[String], format: Format) -> Result<(), Failure> {
+async fn exec(
+    client: &Client,
+    name: &str,
+    command: &[String],
+    format: Format,
+) -> Result<(), Failure> {
     dujiang_api::ids::check_name(name).map_err(|error| Failure::usage(error.to_string()))?;
-    let request = client.request(Method::POST, &format!("/v1/machines/{name}/exec")).timeout(EXEC_TIMEOUT);
-    let response: ExecResponse = request.body(&ExecRequest { command: command.to_vec() }).json().await?;
+    let request = client
+        .request(Method::POST, &format!("/v1/machines/{name}/exec"))
+        .timeout(EXEC_TIMEOUT);
+    let response: ExecResponse = request
+        .body(&ExecRequest {
+            command: command.to_vec(),
+        })
+        .json()
+        .await?;
     if format == Format::Json {
         output::json(&response)?;
     } else {

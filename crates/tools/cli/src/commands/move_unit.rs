@@ -27,5 +27,12 @@ pub struct Args {
 
 /// Runs the command.
 pub fn run(Args { unit, to, options }: &Args, context: &Context) -> Result<(), Failure> {
-    operations::start(&OperationSpec::new(&Move { unit: unit.clone(), to: to.clone() }), options, context)
+    operations::start(
+        &OperationSpec::new(&Move {
+            unit: unit.clone(),
+            to: to.clone(),
+        }),
+        options,
+        context,
+    )
 }

@@ -34,7 +34,9 @@ enum Command {
         output: ResourceFormat,
     },
     /// Start an operation and print its events until it finishes
-    #[command(after_help = "Example:\n  dujiang operation start move unit=unit-1 to=chengdu-2 --dry-run")]
+    #[command(
+        after_help = "Example:\n  dujiang operation start move unit=unit-1 to=chengdu-2 --dry-run"
+    )]
     Start {
         /// Workflow type; see `dujiang operation types`
         #[arg(value_name = "TYPE")]
@@ -72,17 +74,29 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             workflows.retain(|workflow| workflow["requestable"] == true);
             let mut table = Table::new(&["TYPE", "PARAMETERS", "STEPS"]);
             for workflow in &workflows {
-                let params =
-                    workflow["schema"]["properties"].as_object().into_iter().flat_map(|fields| fields.keys());
-                let steps =
-                    workflow["steps"].as_array().into_iter().flatten().map(|step| text(&step["name"]));
+                let params = workflow["schema"]["properties"]
+                    .as_object()
+                    .into_iter()
+                    .flat_map(|fields| fields.keys());
+                let steps = workflow["steps"]
+                    .as_array()
+                    .into_iter()
+                    .flatten()
+                    .map(|step| text(&step["name"]));
                 table.row([text(&workflow["type"]), join(params), join(steps)].map(Cell::from));
             }
             output.print(&workflows, || table.print())
         }
-        Command::Start { kind, params, options } => {
+        Command::Start {
+            kind,
+            params,
+            options,
+        } => {
             let parse = |value: &str| value.parse::<Value>().unwrap_or_else(|_| value.into());
-            let params = params.iter().map(|(name, value)| (name, parse(value))).collect();
+            let params = params
+                .iter()
+                .map(|(name, value)| (name, parse(value)))
+                .collect();
             operations::start(
                 &OperationSpec {
                     kind: kind.clone(),

@@ -55,8 +55,10 @@ struct Create {
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let Command::Create(args) = &args.command;
     if args.out.exists() {
-        return Err(Failure::usage(format!("{} already exists", args.out.display()))
-            .hint("choose another file with --out"));
+        return Err(
+            Failure::usage(format!("{} already exists", args.out.display()))
+                .hint("choose another file with --out"),
+        );
     }
     let name = create(args, context).map_err(|error| {
         Failure::because("cannot issue the certificate", &error)
@@ -64,7 +66,11 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     })?;
     match args.output {
         Format::Json => output::json(&json!({"identity": name.to_string(), "file": args.out})),
-        Format::Table => output::line(format_args!("{name} for {} d: {}", args.days, args.out.display())),
+        Format::Table => output::line(format_args!(
+            "{name} for {} d: {}",
+            args.days,
+            args.out.display()
+        )),
     }
 }
 

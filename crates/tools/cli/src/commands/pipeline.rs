@@ -94,10 +94,16 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     context.block_on(async {
         match &args.command {
             Command::Run(Target { pipeline, options }) => {
-                let spec = OperationSpec::new(&RunPipeline { pipeline: pipeline.to_string(), commit: None });
+                let spec = OperationSpec::new(&RunPipeline {
+                    pipeline: pipeline.to_string(),
+                    commit: None,
+                });
                 follow(client, client.post("/v1/operations", &spec).await?, options).await
             }
-            Command::Logs { target: Target { pipeline, options }, run } => {
+            Command::Logs {
+                target: Target { pipeline, options },
+                run,
+            } => {
                 let found = runs(pipeline)
                     .await?
                     .into_iter()
@@ -111,7 +117,11 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             }
             Command::Cancel(Target { pipeline, options }) => {
                 let mut cancelled = Vec::new();
-                for run in runs(pipeline).await?.iter().filter(|it| !it.status.state.is_finished()) {
+                for run in runs(pipeline)
+                    .await?
+                    .iter()
+                    .filter(|it| !it.status.state.is_finished())
+                {
                     cancelled.push(control(client, run, "cancel").await?);
                 }
                 if options.output == Format::Json {
@@ -123,7 +133,12 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             Command::Status(Target { pipeline, options }) => {
                 status(client, pipeline.as_str(), options.output).await
             }
-            Command::Secret { pipeline, key, unset, output } => {
+            Command::Secret {
+                pipeline,
+                key,
+                unset,
+                output,
+            } => {
                 let value = (!unset)
                     .then(read_value)
                     .transpose()
@@ -131,7 +146,8 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 let response = edit::<PipelineSecretSpec>(client, pipeline.as_str(), |old| {
                     let mut spec = old.map(|old| old.spec).unwrap_or_default();
                     spec.secrets.remove(key);
-                    spec.secrets.extend(value.clone().map(|value| (key.clone(), value)));
+                    spec.secrets
+                        .extend(value.clone().map(|value| (key.clone(), value)));
                     Ok(spec)
                 });
                 edit::print::<PipelineSecretSpec>(response.await?, *output)
@@ -141,25 +157,41 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 }
 
 /// Prints a run's log until it has finished.
-async fn follow(client: &Client, mut run: Operation, options: &FollowOptions) -> Result<(), Failure> {
-    let (name, started, progress, mut offset) = (run.name().to_owned(), Instant::now(), Progress::new(), 0);
+async fn follow(
+    client: &Client,
+    mut run: Operation,
+    options: &FollowOptions,
+) -> Result<(), Failure> {
+    let (name, started, progress, mut offset) =
+        (run.name().to_owned(), Instant::now(), Progress::new(), 0);
     while options.output == Format::Table && started.elapsed() < options.timeout {
-        let path = format!("/v1/pipelines/{}/operations/{name}/log?offset={offset}", run.spec.target.name);
+        let path = format!(
+            "/v1/pipelines/{}/operations/{name}/log?offset={offset}",
+            run.spec.target.name
+        );
         let log = match client.get::<BuildLog>(&path).await {
             Ok(log) => log,
             // The run fails by itself if its host does not return.
-            Err(error) if error.status().is_none_or(|status| status >= 500) => {
-                BuildLog { text: String::new(), next: offset }
-            }
+            Err(error) if error.status().is_none_or(|status| status >= 500) => BuildLog {
+                text: String::new(),
+                next: offset,
+            },
             Err(error) => return Err(error.into()),
         };
         if log.next > offset {
             progress.clear();
             output::bytes(
-                log.text.replace(|it: char| it.is_control() && !it.is_ascii_whitespace(), "").as_bytes(),
+                log.text
+                    .replace(|it: char| it.is_control() && !it.is_ascii_whitespace(), "")
+                    .as_bytes(),
             )?;
             offset = log.next;
-        } else if let Some(last) = run.status.events.last().filter(|_| run.status.state.is_finished()) {
+        } else if let Some(last) = run
+            .status
+            .events
+            .last()
+            .filter(|_| run.status.state.is_finished())
+        {
             progress.clear();
             let is_failed = run.status.state == OperationState::Failed;
             return if is_failed {
@@ -170,13 +202,19 @@ async fn follow(client: &Client, mut run: Operation, options: &FollowOptions) ->
         } else {
             progress.update(run.status.events.last().map_or("", |event| &event.reason));
             tokio::time::sleep(POLL_INTERVAL).await;
-            run = client.get(&format!("/v1/operations/{name}")).await.unwrap_or(run);
+            run = client
+                .get(&format!("/v1/operations/{name}"))
+                .await
+                .unwrap_or(run);
         }
     }
     operations::follow(
         client,
         run,
-        &FollowOptions { timeout: options.timeout.saturating_sub(started.elapsed()), output: options.output },
+        &FollowOptions {
+            timeout: options.timeout.saturating_sub(started.elapsed()),
+            output: options.output,
+        },
     )
     .await
 }
@@ -186,14 +224,29 @@ async fn status(client: &Client, name: &str, format: Format) -> Result<(), Failu
     let metrics: DeliveryMetrics = client.get(&format!("/v1/pipelines/{name}/metrics")).await?;
     let rollouts = operations_of(client, name, |spec| rollout_of(spec).is_some()).await?;
     let (mut table, mut stages) = (
-        Table::new(&["STAGE", "APPLICATION", "RELEASE", "PREVIOUS", "LAST ROLLOUT", "HELD BY"]),
+        Table::new(&[
+            "STAGE",
+            "APPLICATION",
+            "RELEASE",
+            "PREVIOUS",
+            "LAST ROLLOUT",
+            "HELD BY",
+        ]),
         BTreeMap::new(),
     );
     for stage in &pipeline.spec.stages {
-        let application = client.resources::<ApplicationSpec>().get_opt(stage.application.as_str()).await?;
+        let application = client
+            .resources::<ApplicationSpec>()
+            .get_opt(stage.application.as_str())
+            .await?;
         let (release, state) = (
             application.and_then(|it| Some(it.spec.release?.name)),
-            pipeline.status.stages.get(&stage.name).cloned().unwrap_or_default(),
+            pipeline
+                .status
+                .stages
+                .get(&stage.name)
+                .cloned()
+                .unwrap_or_default(),
         );
         let last = rollouts.iter().rev().find_map(|it| {
             rollout_of(&it.spec)
@@ -218,10 +271,17 @@ async fn status(client: &Client, name: &str, format: Format) -> Result<(), Failu
     }
     table.print()?;
     let time = |seconds: Option<i64>| {
-        seconds.map_or_else(|| "-".to_owned(), |it| format!("{:#}", SignedDuration::from_secs(it)))
+        seconds.map_or_else(
+            || "-".to_owned(),
+            |it| format!("{:#}", SignedDuration::from_secs(it)),
+        )
     };
-    let (deployments, failures) =
-        (metrics.deployments, metrics.failure_percent.map_or_else(|| "-".to_owned(), |it| format!("{it} %")));
+    let (deployments, failures) = (
+        metrics.deployments,
+        metrics
+            .failure_percent
+            .map_or_else(|| "-".to_owned(), |it| format!("{it} %")),
+    );
     let (lead_time, recovery) = (time(metrics.lead_time_s), time(metrics.recovery_s));
     output::line(format_args!(
         "\nLast 30 days: {deployments} deployments, lead time {lead_time}, change failure rate {failures}, recovery time {recovery}"

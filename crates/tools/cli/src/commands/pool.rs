@@ -47,7 +47,9 @@ struct MemberArgs {
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let (Command::Drain(target) | Command::Undrain(target)) = &args.command else {
-        let request = context.client()?.request(Method::GET, "/v1/engine-certificate");
+        let request = context
+            .client()?
+            .request(Method::GET, "/v1/engine-certificate");
         return context.block_on(async { output::response(request.send().await?).await });
     };
     let (pool, member) = (target.pool.clone(), target.member.clone());

@@ -75,9 +75,18 @@ struct Series {
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let client = context.client()?;
-    let path = if args.range.is_some() { "/api/v1/query_range" } else { "/api/v1/query" };
-    let mut request = client.request(Method::GET, path).query("query", &args.expression);
-    for (name, seconds) in args.range.into_iter().flat_map(|range| window(range, args.step, Timestamp::now()))
+    let path = if args.range.is_some() {
+        "/api/v1/query_range"
+    } else {
+        "/api/v1/query"
+    };
+    let mut request = client
+        .request(Method::GET, path)
+        .query("query", &args.expression);
+    for (name, seconds) in args
+        .range
+        .into_iter()
+        .flat_map(|range| window(range, args.step, Timestamp::now()))
     {
         request = request.query(name, seconds.to_string());
     }
@@ -94,14 +103,26 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 fn window(range: Duration, step: Option<Duration>, now: Timestamp) -> [(&'static str, f64); 3] {
     let end = now.as_duration().as_secs_f64();
     let step = step.unwrap_or(range / POINTS).max(Duration::from_millis(1));
-    [("start", end - range.as_secs_f64()), ("end", end), ("step", step.as_secs_f64())]
+    [
+        ("start", end - range.as_secs_f64()),
+        ("end", end),
+        ("step", step.as_secs_f64()),
+    ]
 }
 
 /// Runs an instant query and returns the labels and value of each series.
-pub(super) async fn instant(client: &Client, expression: &str) -> Result<Vec<(Labels, f64)>, Failure> {
-    let response: QueryResponse =
-        client.request(Method::GET, "/api/v1/query").query("query", expression).json().await?;
-    let Data::Vector(series) = response.data else { return Ok(Vec::new()) };
+pub(super) async fn instant(
+    client: &Client,
+    expression: &str,
+) -> Result<Vec<(Labels, f64)>, Failure> {
+    let response: QueryResponse = client
+        .request(Method::GET, "/api/v1/query")
+        .query("query", expression)
+        .json()
+        .await?;
+    let Data::Vector(series) = response.data else {
+        return Ok(Vec::new());
+    };
     let value = |series: Series| Some((series.metric, series.value?.1.parse().ok()?));
     Ok(series.into_iter().filter_map(value).collect())
 }
@@ -110,11 +131,16 @@ fn render(data: Data) -> String {
     let paint = Paint::stdout();
     match data {
         Data::Scalar((_, value)) | Data::String((_, value)) => format!("{value}\n"),
-        Data::Vector(series) | Data::Matrix(series) if series.is_empty() => "no matching series\n".to_owned(),
+        Data::Vector(series) | Data::Matrix(series) if series.is_empty() => {
+            "no matching series\n".to_owned()
+        }
         Data::Vector(series) => {
             let mut table = Table::new(&["VALUE", "SERIES"]);
             for series in series {
-                let value = series.value.as_ref().map_or("-", |(_, value)| value.as_str());
+                let value = series
+                    .value
+                    .as_ref()
+                    .map_or("-", |(_, value)| value.as_str());
                 table.row([value.into(), selector(&series.metric).into()]);
             }
             table.render(paint)
@@ -122,11 +148,15 @@ fn render(data: Data) -> String {
         Data::Matrix(series) => {
             let mut table = Table::new(&["MIN", "MAX", "LAST", "TREND", "SERIES"]);
             for series in series {
-                let values: Vec<f64> =
-                    series.values.iter().filter_map(|(_, value)| value.parse().ok()).collect();
+                let values: Vec<f64> = series
+                    .values
+                    .iter()
+                    .filter_map(|(_, value)| value.parse().ok())
+                    .collect();
                 let (min, max) = bounds(&values);
                 let latest = values.last().copied().unwrap_or(f64::NAN);
-                let [min_text, max_text, latest] = [min, max, latest].map(|value| format!("{value:.4}"));
+                let [min_text, max_text, latest] =
+                    [min, max, latest].map(|value| format!("{value:.4}"));
                 let sparkline: String = values.iter().map(|value| bar(*value, min, max)).collect();
                 table.row([
                     min_text.into(),
@@ -143,7 +173,10 @@ fn render(data: Data) -> String {
 
 fn bounds(values: &[f64]) -> (f64, f64) {
     let numbers = || values.iter().copied().filter(|value| !value.is_nan());
-    (numbers().fold(f64::INFINITY, f64::min), numbers().fold(f64::NEG_INFINITY, f64::max))
+    (
+        numbers().fold(f64::INFINITY, f64::min),
+        numbers().fold(f64::NEG_INFINITY, f64::max),
+    )
 }
 
 fn bar(value: f64, min: f64, max: f64) -> char {
@@ -157,8 +190,14 @@ fn bar(value: f64, min: f64, max: f64) -> char {
 /// Formats a series as a PromQL selector.
 fn selector(metric: &BTreeMap<String, String>) -> String {
     let labels = metric.iter().filter(|(label, _)| *label != "__name__");
-    let labels: Vec<String> = labels.map(|(label, value)| format!("{label}={value:?}")).collect();
-    format!("{}{{{}}}", metric.get("__name__").map_or("", String::as_str), labels.join(","))
+    let labels: Vec<String> = labels
+        .map(|(label, value)| format!("{label}={value:?}"))
+        .collect();
+    format!(
+        "{}{{{}}}",
+        metric.get("__name__").map_or("", String::as_str),
+        labels.join(",")
+    )
 }
 
 #[cfg(test)]
@@ -169,22 +208,35 @@ mod tests {
 
     #[test]
     fn range_defaults_to_60_steps() {
-        let window = window(Duration::from_secs(3_600), None, Timestamp::from_second(7_200).unwrap());
+        let window = window(
+            Duration::from_secs(3_600),
+            None,
+            Timestamp::from_second(7_200).unwrap(),
+        );
         assert_eq!(window, [("start", 3600.0), ("end", 7200.0), ("step", 60.0)]);
     }
 
     #[test]
     fn renders_tables_and_sparklines() {
         let metric = json!({"__name__": "up", "dc": "a"});
-        let now = json!({"resultType": "vector", "result": [{"metric": metric, "value": [1.0, "1"]}]});
-        assert_eq!(render(serde_json::from_value(now).unwrap()), "VALUE  SERIES\n1      up{dc=\"a\"}\n");
+        let now =
+            json!({"resultType": "vector", "result": [{"metric": metric, "value": [1.0, "1"]}]});
+        assert_eq!(
+            render(serde_json::from_value(now).unwrap()),
+            "VALUE  SERIES\n1      up{dc=\"a\"}\n"
+        );
         let values = json!([[0, "0"], [1, "4"], [2, "8"], [3, "NaN"], [4, "0"]]);
-        let matrix = json!({"resultType": "matrix", "result": [{"metric": metric, "values": values}]});
-        assert!(render(serde_json::from_value(matrix).unwrap()).contains("8.0000  0.0000  ▁▅█▁▁  up"));
-        let flat =
-            json!({"resultType": "matrix", "result": [{"metric": {}, "values": [[0, "2"], [1, "2"]]}]});
+        let matrix =
+            json!({"resultType": "matrix", "result": [{"metric": metric, "values": values}]});
+        assert!(
+            render(serde_json::from_value(matrix).unwrap()).contains("8.0000  0.0000  ▁▅█▁▁  up")
+        );
+        let flat = json!({"resultType": "matrix", "result": [{"metric": {}, "values": [[0, "2"], [1, "2"]]}]});
         assert!(render(serde_json::from_value(flat).unwrap()).contains("▁▁"));
         let none = json!({"resultType": "vector", "result": []});
-        assert_eq!(render(serde_json::from_value(none).unwrap()), "no matching series\n");
+        assert_eq!(
+            render(serde_json::from_value(none).unwrap()),
+            "no matching series\n"
+        );
     }
 }

@@ -36,7 +36,9 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     /// Create a release from a project that your own CI has built and tested
-    #[command(after_help = "Example:\n  dujiang release create hello --junit results.xml --sbom sbom.json")]
+    #[command(
+        after_help = "Example:\n  dujiang release create hello --junit results.xml --sbom sbom.json"
+    )]
     Create(CreateArgs),
     /// List a pipeline's releases, with their outcome in each stage
     #[command(after_help = "Example:\n  dujiang release list hello")]
@@ -98,21 +100,41 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         Command::Create(args) => create(args, context),
         Command::List { pipeline, output } => {
             let mut releases = context.call(
-                context.client()?.resources::<ReleaseSpec>().list(Some(&format!("pipeline={pipeline}"))),
+                context
+                    .client()?
+                    .resources::<ReleaseSpec>()
+                    .list(Some(&format!("pipeline={pipeline}"))),
             )?;
             releases.sort_by_key(|release| release.spec.number);
-            if *output == Format::Json { output::json(&releases) } else { print(&releases) }
+            if *output == Format::Json {
+                output::json(&releases)
+            } else {
+                print(&releases)
+            }
         }
-        Command::Promote { release, to, emergency, options } => {
+        Command::Promote {
+            release,
+            to,
+            emergency,
+            options,
+        } => {
             let (release, stage) = (release.clone(), to.clone());
             let spec = match emergency.clone() {
-                Some(reason) => OperationSpec::new(&PromoteInEmergency { release, stage, reason }),
+                Some(reason) => OperationSpec::new(&PromoteInEmergency {
+                    release,
+                    stage,
+                    reason,
+                }),
                 None => OperationSpec::new(&Promote { release, stage }),
             };
             operations::start(&spec, options, context)
         }
         Command::Key { output } => context.block_on(async {
-            let response = context.client()?.request(Method::GET, "/v1/release-key").send().await?;
+            let response = context
+                .client()?
+                .request(Method::GET, "/v1/release-key")
+                .send()
+                .await?;
             let key = response
                 .text()
                 .await
@@ -127,7 +149,11 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 }
 
 fn create(args: &CreateArgs, context: &Context) -> Result<(), Failure> {
-    let (project, client, progress) = (project::read(&args.dir)?, context.client()?, Progress::new());
+    let (project, client, progress) = (
+        project::read(&args.dir)?,
+        context.client()?,
+        Progress::new(),
+    );
     let no_commit = |cause| {
         Failure::usage(format!("cannot determine the commit: {cause}"))
             .hint("a release is built from a Git checkout")
@@ -137,9 +163,15 @@ fn create(args: &CreateArgs, context: &Context) -> Result<(), Failure> {
         return Err(Failure::rejected("the project has uncommitted changes")
             .hint("commit them, so that the release matches its commit"));
     }
-    let sbom = args.sbom.clone().or_else(|| Some(args.dir.join(project.pipeline.sbom.as_ref()?)));
+    let sbom = args
+        .sbom
+        .clone()
+        .or_else(|| Some(args.dir.join(project.pipeline.sbom.as_ref()?)));
     let outputs = BuildOutputs {
-        provenance: Provenance { image: args.image.clone(), ..provenance },
+        provenance: Provenance {
+            image: args.image.clone(),
+            ..provenance
+        },
         junit: args.junit.clone(),
         sbom,
     };
@@ -150,26 +182,50 @@ fn create(args: &CreateArgs, context: &Context) -> Result<(), Failure> {
         .and_then(|metadata| pack(&args.dir, &project, &metadata, &package))
         .map_err(Failure::usage)?;
     progress.update("uploading");
-    let path = format!("/v1/pipelines/{}/content", args.pipeline.as_ref().unwrap_or(&project.name));
-    let release: Release = context
-        .call(client.request(Method::PUT, &path).file(package.path()).timeout(UPLOAD_TIMEOUT).json())?;
+    let path = format!(
+        "/v1/pipelines/{}/content",
+        args.pipeline.as_ref().unwrap_or(&project.name)
+    );
+    let release: Release = context.call(
+        client
+            .request(Method::PUT, &path)
+            .file(package.path())
+            .timeout(UPLOAD_TIMEOUT)
+            .json(),
+    )?;
     progress.clear();
     if args.output == Format::Json {
         output::json(&release)
     } else {
-        output::line(format_args!("{} is {}", release.name(), release.spec.digest))
+        output::line(format_args!(
+            "{} is {}",
+            release.name(),
+            release.spec.digest
+        ))
     }
 }
 
 fn print(releases: &[Release]) -> Result<(), Failure> {
     let mut table = Table::new(&["RELEASE", "COMMIT", "DIGEST", "TESTS", "WARNINGS", "STAGES"]);
-    for Release { metadata, spec, status, .. } in releases {
+    for Release {
+        metadata,
+        spec,
+        status,
+        ..
+    } in releases
+    {
         let mut stages: Vec<_> = status.stages.iter().collect();
         stages.sort_by_key(|(_, record)| record.at);
         let stages = join(stages.iter().map(|(stage, record)| {
-            format!("{stage}: {}", json!(record.outcome).as_str().unwrap_or_default())
+            format!(
+                "{stage}: {}",
+                json!(record.outcome).as_str().unwrap_or_default()
+            )
         }));
-        let (commit, digest) = (format!("{:.12}", spec.provenance.commit), format!("{:.19}", spec.digest));
+        let (commit, digest) = (
+            format!("{:.12}", spec.provenance.commit),
+            format!("{:.19}", spec.digest),
+        );
         table.row(
             [
                 metadata.name.clone(),

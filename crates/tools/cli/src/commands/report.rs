@@ -47,23 +47,40 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         let items = resource.spec.reports.unwrap_or_default().items;
         let mut table = Table::new(&["NAME", "TITLE", "PARAMETERS"]);
         for item in &items {
-            table.row([item.name.as_str().into(), item.title.en().into(), item.parameters.join(", ").into()]);
+            table.row([
+                item.name.as_str().into(),
+                item.title.en().into(),
+                item.parameters.join(", ").into(),
+            ]);
         }
-        return if args.output == Format::Json { output::json(&items) } else { table.print() };
+        return if args.output == Format::Json {
+            output::json(&items)
+        } else {
+            table.print()
+        };
     };
     let mut request = client
-        .request(Method::GET, &format!("/v1/applications/{application}/reports/{name}"))
+        .request(
+            Method::GET,
+            &format!("/v1/applications/{application}/reports/{name}"),
+        )
         .timeout(TIMEOUT);
     for (name, value) in &args.parameter {
         request = request.query(name, value);
     }
     let (age_s, report): (u64, AppReport) = context.block_on(async {
         let response = request.send().await?;
-        let age_s =
-            response.headers().get("age").and_then(|age| age.to_str().ok()?.parse().ok()).unwrap_or(0);
+        let age_s = response
+            .headers()
+            .get("age")
+            .and_then(|age| age.to_str().ok()?.parse().ok())
+            .unwrap_or(0);
         Ok((
             age_s,
-            response.json().await.map_err(|e| Failure::because("the application's report is invalid", &e))?,
+            response
+                .json()
+                .await
+                .map_err(|e| Failure::because("the application's report is invalid", &e))?,
         ))
     })?;
     if args.output == Format::Json {
@@ -73,25 +90,41 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     } else {
         output::line(render(&report, age_s, Paint::stdout()))?;
     }
-    if report.status == ReportStatus::Ok { Ok(()) } else { Err(Failure::silent(1)) }
+    if report.status == ReportStatus::Ok {
+        Ok(())
+    } else {
+        Err(Failure::silent(1))
+    }
 }
 
 fn render(report: &AppReport, age_s: u64, paint: Paint) -> String {
     let mut lines = Vec::new();
     for data in &report.tables {
         let rows = || data.rows.iter().chain(&data.footer);
-        let width =
-            |index: usize| rows().filter_map(|row| Some(row.get(index)?.en().len())).max().unwrap_or(0);
+        let width = |index: usize| {
+            rows()
+                .filter_map(|row| Some(row.get(index)?.en().len()))
+                .max()
+                .unwrap_or(0)
+        };
         let widths: Vec<_> = data
             .columns
             .iter()
             .enumerate()
             .map(|(index, column)| if column.numeric { width(index) } else { 0 })
             .collect();
-        let headings: Vec<_> = data.columns.iter().map(|column| column.title.en().to_uppercase()).collect();
+        let headings: Vec<_> = data
+            .columns
+            .iter()
+            .map(|column| column.title.en().to_uppercase())
+            .collect();
         let mut table = Table::new(&headings.iter().map(String::as_str).collect::<Vec<_>>());
         for row in rows() {
-            table.row(row.iter().zip(&widths).map(|(cell, width)| format!("{:>width$}", cell.en()).into()));
+            table.row(
+                row.iter()
+                    .zip(&widths)
+                    .map(|(cell, width)| format!("{:>width$}", cell.en()).into()),
+            );
         }
         lines.extend([paint.bold(data.title.en()), table.render(paint)]);
     }

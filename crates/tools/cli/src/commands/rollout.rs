@@ -70,7 +70,14 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     | Command::Resume(target)
     | Command::Promote(target)
     | Command::Undo(target)) = &args.command;
-    let (Target { pipeline, stage, options }, client) = (target, &context.client()?);
+    let (
+        Target {
+            pipeline,
+            stage,
+            options,
+        },
+        client,
+    ) = (target, &context.client()?);
     context.block_on(async {
         let is_selected = |spec: &OperationSpec| {
             rollout_of(spec).is_some_and(|it| stage.as_ref().is_none_or(|stage| it.stage == *stage))
@@ -78,17 +85,30 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         let all = operations_of(client, pipeline.as_str(), is_selected).await?;
         let active: Vec<&Operation> = all
             .iter()
-            .filter(|it| matches!(it.status.state, OperationState::Pending | OperationState::Running))
+            .filter(|it| {
+                matches!(
+                    it.status.state,
+                    OperationState::Pending | OperationState::Running
+                )
+            })
             .collect();
         let stage_of = |operation: &Operation| rollout_of(&operation.spec).map(|it| it.stage);
         let current = active.last().copied();
-        if active.iter().any(|it| stage_of(it) != current.and_then(stage_of)) {
+        if active
+            .iter()
+            .any(|it| stage_of(it) != current.and_then(stage_of))
+        {
             return Err(
-                Failure::usage(format!("{pipeline} has rollouts in several stages")).hint("pass --stage")
+                Failure::usage(format!("{pipeline} has rollouts in several stages"))
+                    .hint("pass --stage"),
             );
         }
         let none = || Failure::rejected(format!("{pipeline} has no rollout in progress"));
-        let named_stage = || stage.clone().ok_or_else(|| none().hint("pass --stage to name the stage"));
+        let named_stage = || {
+            stage
+                .clone()
+                .ok_or_else(|| none().hint("pass --stage to name the stage"))
+        };
         let start = async |spec: OperationSpec| {
             operations::follow(client, client.post("/v1/operations", &spec).await?, options).await
         };
@@ -106,7 +126,10 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             }
             (Command::Promote(_), Some(current))
                 if !current.status.paused
-                    || progress(current).steps.last().is_none_or(|it| !it.is_passed) =>
+                    || progress(current)
+                        .steps
+                        .last()
+                        .is_none_or(|it| !it.is_passed) =>
             {
                 Err(Failure::rejected(format!(
                     "the current step of {} has not passed its analysis, or has no pause",
@@ -118,8 +141,11 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 operations::follow(client, control(client, current, "resume").await?, options).await
             }
             (Command::Resume(_), None) => {
-                start(OperationSpec::new(&LiftHold { pipeline: pipeline.to_string(), stage: named_stage()? }))
-                    .await
+                start(OperationSpec::new(&LiftHold {
+                    pipeline: pipeline.to_string(),
+                    stage: named_stage()?,
+                }))
+                .await
             }
             (Command::Undo(_), Some(_)) => abort(client, &active, options).await,
             (Command::Undo(_), None) => {
@@ -144,10 +170,22 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 }
 
 /// Cancels rollouts, and waits until they are undone.
-async fn abort(client: &Client, active: &[&Operation], options: &FollowOptions) -> Result<(), Failure> {
+async fn abort(
+    client: &Client,
+    active: &[&Operation],
+    options: &FollowOptions,
+) -> Result<(), Failure> {
     for operation in active.iter().rev() {
-        let result = operations::follow(client, control(client, operation, "cancel").await?, options).await;
-        if !client.resources::<OperationSpec>().get(operation.name()).await?.status.state.is_finished() {
+        let result =
+            operations::follow(client, control(client, operation, "cancel").await?, options).await;
+        if !client
+            .resources::<OperationSpec>()
+            .get(operation.name())
+            .await?
+            .status
+            .state
+            .is_finished()
+        {
             return result;
         }
     }
@@ -155,7 +193,12 @@ async fn abort(client: &Client, active: &[&Operation], options: &FollowOptions) 
 }
 
 fn progress(operation: &Operation) -> RolloutProgress {
-    operation.status.result.clone().and_then(|result| serde_json::from_value(result).ok()).unwrap_or_default()
+    operation
+        .status
+        .result
+        .clone()
+        .and_then(|result| serde_json::from_value(result).ok())
+        .unwrap_or_default()
 }
 
 fn print(operation: &Operation, format: Format) -> Result<(), Failure> {
@@ -175,10 +218,18 @@ fn print(operation: &Operation, format: Format) -> Result<(), Failure> {
         .last()
         .iter()
         .try_for_each(|event| output::line(format_args!("{}: {}", event.name, event.reason)))?;
-    let (steps, mut table) =
-        (progress(operation).steps, Table::new(&["STEP", "CUSTOMERS", "CANARY", "STABLE", "ANALYSIS"]));
-    let sample =
-        |it: &TrackSample| format!("{}/{} failed, p95 ≤ {} ms", it.errors, it.requests(), it.p95_ms());
+    let (steps, mut table) = (
+        progress(operation).steps,
+        Table::new(&["STEP", "CUSTOMERS", "CANARY", "STABLE", "ANALYSIS"]),
+    );
+    let sample = |it: &TrackSample| {
+        format!(
+            "{}/{} failed, p95 ≤ {} ms",
+            it.errors,
+            it.requests(),
+            it.p95_ms()
+        )
+    };
     for (number, step) in (1..).zip(&steps) {
         let analysis = if step.note.is_empty() && step.is_passed {
             "passed"
@@ -201,8 +252,11 @@ fn print(operation: &Operation, format: Format) -> Result<(), Failure> {
     if !steps.is_empty() {
         table.print()?;
     }
-    let preview = (operation.status.state == OperationState::Running).then_some(&operation.metadata.uid);
+    let preview =
+        (operation.status.state == OperationState::Running).then_some(&operation.metadata.uid);
     preview.iter().try_for_each(|uid| {
-        output::line(format_args!("To reach the canary, send the header {HEADER_PREVIEW}: {uid}"))
+        output::line(format_args!(
+            "To reach the canary, send the header {HEADER_PREVIEW}: {uid}"
+        ))
     })
 }

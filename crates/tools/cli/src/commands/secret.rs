@@ -45,17 +45,20 @@ struct Target {
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let (Target { application, key }, value) = match &args.command {
-        Command::Set(target) => {
-            (target, Some(read_value().map_err(|error| Failure::because("cannot read the value", &error))?))
-        }
+        Command::Set(target) => (
+            target,
+            Some(read_value().map_err(|error| Failure::because("cannot read the value", &error))?),
+        ),
         Command::Unset(target) => (target, None),
     };
-    let response = context.block_on(edit::<SecretSpec>(&context.client()?, application, |old| {
-        let mut spec = old.map(|old| old.spec).unwrap_or_default();
-        spec.secrets.remove(key);
-        spec.secrets.extend(value.clone().map(|value| (key.clone(), value)));
-        Ok(spec)
-    }))?;
+    let response =
+        context.block_on(edit::<SecretSpec>(&context.client()?, application, |old| {
+            let mut spec = old.map(|old| old.spec).unwrap_or_default();
+            spec.secrets.remove(key);
+            spec.secrets
+                .extend(value.clone().map(|value| (key.clone(), value)));
+            Ok(spec)
+        }))?;
     edit::print::<SecretSpec>(response, args.output)
 }
 

@@ -45,17 +45,26 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         launch: args.workdir.clone().map(|workdir| Launch {
             workdir,
             settings: files::parent(&args.bindings).to_owned(),
-            sandbox: args.uid.map(|uid| Sandbox { uid, data: context.data().to_owned() }),
+            sandbox: args.uid.map(|uid| Sandbox {
+                uid,
+                data: context.data().to_owned(),
+            }),
         }),
-        template: template.map_err(|e| Failure::because(format!("{ENV_TEMPLATE} is invalid"), &e))?,
+        template: template
+            .map_err(|e| Failure::because(format!("{ENV_TEMPLATE} is invalid"), &e))?,
     };
     context.block_on(serve(options, drop))
 }
 
 /// Runs a sidecar until a signal. If the program exits by itself, this process exits with the same status.
 pub(super) async fn serve(options: Options, on_start: impl FnOnce(u16)) -> Result<(), Failure> {
-    let result = dujiang_sidecar::run(options, Box::new(on_start), Box::pin(shutdown_signal()?)).await;
-    let Some(status) = result.map_err(|error| Failure::failed(error.to_string()))? else { return Ok(()) };
+    let result =
+        dujiang_sidecar::run(options, Box::new(on_start), Box::pin(shutdown_signal()?)).await;
+    let Some(status) = result.map_err(|error| Failure::failed(error.to_string()))? else {
+        return Ok(());
+    };
     let code = status.code().or(status.signal().map(|signal| 128 + signal));
-    Err(Failure::silent(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)))
+    Err(Failure::silent(
+        code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1),
+    ))
 }

@@ -47,9 +47,14 @@ struct SloStatus {
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let client = context.client()?;
     let over = |rate: &str| format!("sum_over_time({rate}:rate2m[{SLO_WINDOW_DAYS}d])");
-    let error_ratio = format!("{} / on (unit) group_left {}", over("unit:slo_errors"), over("unit:requests"));
+    let error_ratio = format!(
+        "{} / on (unit) group_left {}",
+        over("unit:slo_errors"),
+        over("unit:requests")
+    );
     let target = "max by (unit, application, objective, le) (dujiang_slo_target_ratio)";
-    let queries = async { tokio::try_join!(instant(&client, target), instant(&client, &error_ratio)) };
+    let queries =
+        async { tokio::try_join!(instant(&client, target), instant(&client, &error_ratio)) };
     let (target, error_ratio) = context.block_on(queries)?;
     let statuses = evaluate(target, &error_ratio);
     if args.output == Format::Json {
@@ -62,14 +67,18 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 fn evaluate(target: Vec<(Labels, f64)>, error_ratio: &[(Labels, f64)]) -> Vec<SloStatus> {
     let of = |labels: &Labels, name: &str| labels.get(name).cloned().unwrap_or_default();
     let key = |labels: &Labels| (of(labels, "unit"), of(labels, "objective"));
-    let error_ratio: BTreeMap<_, f64> =
-        error_ratio.iter().map(|(labels, ratio)| (key(labels), *ratio)).collect();
+    let error_ratio: BTreeMap<_, f64> = error_ratio
+        .iter()
+        .map(|(labels, ratio)| (key(labels), *ratio))
+        .collect();
     let mut statuses: Vec<SloStatus> = target
         .into_iter()
         .map(|(labels, target)| {
             // Without requests the ratio is NaN.
-            let error_ratio =
-                error_ratio.get(&key(&labels)).copied().filter(|error_ratio| error_ratio.is_finite());
+            let error_ratio = error_ratio
+                .get(&key(&labels))
+                .copied()
+                .filter(|error_ratio| error_ratio.is_finite());
             SloStatus {
                 unit: of(&labels, "unit"),
                 application: of(&labels, "application"),
@@ -87,9 +96,16 @@ fn evaluate(target: Vec<(Labels, f64)>, error_ratio: &[(Labels, f64)]) -> Vec<Sl
 
 fn render(statuses: &[SloStatus]) -> String {
     if statuses.is_empty() {
-        return "no SLO metrics yet; they appear a few seconds after the platform starts\n".to_owned();
+        return "no SLO metrics yet; they appear a few seconds after the platform starts\n"
+            .to_owned();
     }
-    let mut table = Table::new(&["UNIT", "APPLICATION", "TARGET", "ACTUAL", "ERROR BUDGET LEFT"]);
+    let mut table = Table::new(&[
+        "UNIT",
+        "APPLICATION",
+        "TARGET",
+        "ACTUAL",
+        "ERROR BUDGET LEFT",
+    ]);
     for status in statuses {
         let target = match status.threshold_s {
             Some(seconds) => format!("{} within {seconds} s", percent(status.target)),
@@ -97,10 +113,14 @@ fn render(statuses: &[SloStatus]) -> String {
         };
         let budget = match status.budget_remaining {
             None => Cell::new("-", Tone::Plain),
-            Some(budget) if budget > 0.0 => Cell::new(format!("{:.0}%", budget * 100.0), Tone::Good),
+            Some(budget) if budget > 0.0 => {
+                Cell::new(format!("{:.0}%", budget * 100.0), Tone::Good)
+            }
             Some(budget) => Cell::new(format!("exceeded by {:.0}%", -budget * 100.0), Tone::Bad),
         };
-        let actual = status.actual.map_or_else(|| "no requests".to_owned(), percent);
+        let actual = status
+            .actual
+            .map_or_else(|| "no requests".to_owned(), percent);
         table.row([
             status.unit.as_str().into(),
             status.application.as_str().into(),
@@ -123,17 +143,27 @@ mod tests {
     use super::*;
 
     fn labels(of: &[(&str, &str)]) -> Labels {
-        of.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+        of.iter()
+            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+            .collect()
     }
 
     #[test]
     fn computes_remaining_error_budget() {
-        let of =
-            |unit, objective| labels(&[("unit", unit), ("application", "shop"), ("objective", objective)]);
+        let of = |unit, objective| {
+            labels(&[
+                ("unit", unit),
+                ("application", "shop"),
+                ("objective", objective),
+            ])
+        };
         let mut latency = of("u", "latency");
         latency.insert("le".to_owned(), "0.25".to_owned());
-        let target =
-            vec![(latency, 0.99), (of("u", "availability"), 0.999), (of("v", "availability"), 0.999)];
+        let target = vec![
+            (latency, 0.99),
+            (of("u", "availability"), 0.999),
+            (of("v", "availability"), 0.999),
+        ];
         let error_ratio = [
             (of("u", "availability"), 0.000_25),
             (of("u", "latency"), 0.015),
@@ -147,7 +177,10 @@ mod tests {
                 && lines[1].contains("99.975%")
         );
         assert!(lines[1].ends_with("75%"), "{text}");
-        assert!(lines[2].contains("99% within 0.25 s") && lines[2].ends_with("exceeded by 50%"), "{text}");
+        assert!(
+            lines[2].contains("99% within 0.25 s") && lines[2].ends_with("exceeded by 50%"),
+            "{text}"
+        );
         assert!(lines[3].contains("no requests"), "{text}");
     }
 }

@@ -54,8 +54,16 @@ enum Command {
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     match &args.command {
-        Command::Create { name, machine, volume, options } => {
-            let spec = SnapshotSpec { machine: machine.clone(), volume: volume.clone() };
+        Command::Create {
+            name,
+            machine,
+            volume,
+            options,
+        } => {
+            let spec = SnapshotSpec {
+                machine: machine.clone(),
+                volume: volume.clone(),
+            };
             context.block_on(options.create(&context.client()?, name, &spec))
         }
         Command::Restore { name, yes, options } => {
@@ -63,7 +71,9 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 confirm(&format!("Discard all changes since {name}?"))?;
             }
             operations::start(
-                &OperationSpec::new(&RestoreSnapshot { snapshot: name.clone() }),
+                &OperationSpec::new(&RestoreSnapshot {
+                    snapshot: name.clone(),
+                }),
                 options,
                 context,
             )

@@ -9,8 +9,8 @@ use dujiang_client::{Client, Method};
 use dujiang_devcluster::{Failure, parse_duration};
 use dujiang_standards::scorecard::Scorecard;
 use dujiang_standards::{
-    Enforcement, Finding, Level, Rulebook, SourceOptions, StandardSpec, TenantStandardSpec, WaiverSpec,
-    built_in, read_project, read_standards, sarif, subjects_of_files, test_examples,
+    Enforcement, Finding, Level, Rulebook, SourceOptions, StandardSpec, TenantStandardSpec,
+    WaiverSpec, built_in, read_project, read_standards, sarif, subjects_of_files, test_examples,
 };
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -139,7 +139,12 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     match &args.command {
         Command::Check(args) => check(args, context),
         Command::Test { dir, output } => test(dir, *output),
-        Command::Publish { dir, tenant, dry_run, output } => context.block_on(async {
+        Command::Publish {
+            dir,
+            tenant,
+            dry_run,
+            output,
+        } => context.block_on(async {
             let (client, mut responses) = (context.client()?, Vec::new());
             for (id, spec) in read_standards(dir).map_err(Failure::usage)? {
                 let (plural, name) = tenant.as_ref().map_or_else(
@@ -148,25 +153,53 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 );
                 responses.push(publish(&client, plural, &name, spec, *dry_run, *output).await?);
             }
-            if *output == Format::Json { output::json(&responses) } else { Ok(()) }
+            if *output == Format::Json {
+                output::json(&responses)
+            } else {
+                Ok(())
+            }
         }),
-        Command::Set { standard, enforcement, output } => context.block_on(async {
-            let (client, enforcement) =
-                (context.client()?, serde_json::from_value(json!(enforcement)).unwrap_or_default());
-            if client.resources::<TenantStandardSpec>().get_opt(standard).await.is_ok_and(|it| it.is_some()) {
+        Command::Set {
+            standard,
+            enforcement,
+            output,
+        } => context.block_on(async {
+            let (client, enforcement) = (
+                context.client()?,
+                serde_json::from_value(json!(enforcement)).unwrap_or_default(),
+            );
+            if client
+                .resources::<TenantStandardSpec>()
+                .get_opt(standard)
+                .await
+                .is_ok_and(|it| it.is_some())
+            {
                 let change = |old| {
                     Ok(TenantStandardSpec(StandardSpec {
                         enforcement,
                         ..existing::<TenantStandardSpec>(old, standard)?.spec.0
                     }))
                 };
-                return edit::print::<TenantStandardSpec>(edit(&client, standard, change).await?, *output);
+                return edit::print::<TenantStandardSpec>(
+                    edit(&client, standard, change).await?,
+                    *output,
+                );
             }
-            let change =
-                |old| Ok(StandardSpec { enforcement, ..existing::<StandardSpec>(old, standard)?.spec });
+            let change = |old| {
+                Ok(StandardSpec {
+                    enforcement,
+                    ..existing::<StandardSpec>(old, standard)?.spec
+                })
+            };
             edit::print::<StandardSpec>(edit(&client, standard, change).await?, *output)
         }),
-        Command::Waive { standard, subjects, reason, expires_in, output } => {
+        Command::Waive {
+            standard,
+            subjects,
+            reason,
+            expires_in,
+            output,
+        } => {
             let expires_at = Timestamp::now()
                 .checked_add(*expires_in)
                 .map_err(|_| Failure::usage("--expires-in is too long"))?;
@@ -178,8 +211,9 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             };
             let name = format!("{:.63}", format!("{standard}-{}", subjects[0]));
             edit::print::<WaiverSpec>(
-                context
-                    .block_on(edit(&context.client()?, name.trim_end_matches('-'), |_| Ok(spec.clone())))?,
+                context.block_on(edit(&context.client()?, name.trim_end_matches('-'), |_| {
+                    Ok(spec.clone())
+                }))?,
                 *output,
             )
         }
@@ -208,7 +242,10 @@ async fn published(client: &Client) -> Result<Rulebook, Failure> {
             .into_iter()
             .map(|it| (it.metadata.name, it.spec.0))
             .collect(),
-        waivers: waivers.into_iter().map(|it| (it.metadata.name, it.spec)).collect(),
+        waivers: waivers
+            .into_iter()
+            .map(|it| (it.metadata.name, it.spec))
+            .collect(),
         is_partial: false,
     })
 }
@@ -216,18 +253,25 @@ async fn published(client: &Client) -> Result<Rulebook, Failure> {
 fn check(args: &CheckArgs, context: &Context) -> Result<(), Failure> {
     let rulebook = match &args.standards {
         _ if args.published => context.block_on(published(&context.client()?))?,
-        Some(dir) => {
-            Rulebook { standards: read_standards(dir).map_err(Failure::usage)?, ..Rulebook::default() }
-        }
-        None => Rulebook { standards: built_in(), ..Rulebook::default() },
+        Some(dir) => Rulebook {
+            standards: read_standards(dir).map_err(Failure::usage)?,
+            ..Rulebook::default()
+        },
+        None => Rulebook {
+            standards: built_in(),
+            ..Rulebook::default()
+        },
     };
     let previous_openapi = args
         .baseline
         .as_ref()
         .map(|path| std::fs::read_to_string(path).map_err(Failure::file("read", path)))
         .transpose()?;
-    let options =
-        SourceOptions { zone: Some(args.zone.clone()), previous_openapi, ..SourceOptions::default() };
+    let options = SourceOptions {
+        zone: Some(args.zone.clone()),
+        previous_openapi,
+        ..SourceOptions::default()
+    };
     let mut report = rulebook.check_project(
         &subjects_of_files(&read_project(&args.dir).map_err(Failure::usage)?, &options),
         Timestamp::now(),
@@ -240,23 +284,40 @@ fn check(args: &CheckArgs, context: &Context) -> Result<(), Failure> {
     {
         *file = args.dir.join(&file).display().to_string();
     }
-    let violations = report.findings.iter().filter(|finding| finding.is_violation()).count();
+    let violations = report
+        .findings
+        .iter()
+        .filter(|finding| finding.is_violation())
+        .count();
     match args.output.as_str() {
         "json" => output::json(&report)?,
         "sarif" => output::json(&sarif(&rulebook, &report.findings))?,
         _ => {
-            report.findings.iter().try_for_each(|finding| print_finding(finding, args.language == "zh"))?;
-            output::line(format_args!("{} checks, {violations} violations", report.checks))?;
+            report
+                .findings
+                .iter()
+                .try_for_each(|finding| print_finding(finding, args.language == "zh"))?;
+            output::line(format_args!(
+                "{} checks, {violations} violations",
+                report.checks
+            ))?;
         }
     }
-    if violations == 0 { Ok(()) } else { Err(Failure::silent(1)) }
+    if violations == 0 {
+        Ok(())
+    } else {
+        Err(Failure::silent(1))
+    }
 }
 
 fn print_finding(finding: &Finding, is_chinese: bool) -> Result<(), Failure> {
     let paint = Paint::stdout();
     let label = match (&finding.waiver, finding.level) {
         (Some(waiver), _) => {
-            return output::line(format_args!("{} {finding} ({waiver})", paint.cyan("waived:")));
+            return output::line(format_args!(
+                "{} {finding} ({waiver})",
+                paint.cyan("waived:")
+            ));
         }
         _ if finding.is_error => paint.red("error:"),
         (_, Level::Must) => paint.red("must:"),
@@ -265,24 +326,39 @@ fn print_finding(finding: &Finding, is_chinese: bool) -> Result<(), Failure> {
     };
     output::line(format_args!(
         "{label} {finding}\n  {}",
-        if is_chinese { &finding.remedy.zh } else { &finding.remedy.en }
+        if is_chinese {
+            &finding.remedy.zh
+        } else {
+            &finding.remedy.en
+        }
     ))
 }
 
 fn test(dir: &Path, format: Format) -> Result<(), Failure> {
     let standards = read_standards(dir).map_err(Failure::usage)?;
-    let errors: BTreeMap<_, _> =
-        standards.iter().map(|(id, spec)| (id, test_examples(id, spec, false))).collect();
+    let errors: BTreeMap<_, _> = standards
+        .iter()
+        .map(|(id, spec)| (id, test_examples(id, spec, false)))
+        .collect();
     let failed = errors.values().filter(|errors| !errors.is_empty()).count();
     if format == Format::Json {
         output::json(&errors)?;
     } else {
         errors.iter().try_for_each(|(id, errors)| {
-            errors.iter().try_for_each(|error| output::line(format_args!("{id}: {error}")))
+            errors
+                .iter()
+                .try_for_each(|error| output::line(format_args!("{id}: {error}")))
         })?;
-        output::line(format_args!("{} standards passed, {failed} failed", standards.len() - failed))?;
+        output::line(format_args!(
+            "{} standards passed, {failed} failed",
+            standards.len() - failed
+        ))?;
     }
-    if failed == 0 { Ok(()) } else { Err(Failure::silent(1)) }
+    if failed == 0 {
+        Ok(())
+    } else {
+        Err(Failure::silent(1))
+    }
 }
 
 async fn publish(
@@ -298,10 +374,12 @@ async fn publish(
         .get_opt(name)
         .await?
         .and_then(|mut old| serde_json::from_value::<StandardSpec>(old["spec"].take()).ok());
-    spec.enforcement =
-        old.filter(|old| old.has_same_rule(&spec)).map_or(Enforcement::Audit, |old| old.enforcement);
-    let request =
-        client.request(Method::PUT, &format!("/v1/{plural}/{name}")).query("dry_run", dry_run.to_string());
+    spec.enforcement = old
+        .filter(|old| old.has_same_rule(&spec))
+        .map_or(Enforcement::Audit, |old| old.enforcement);
+    let request = client
+        .request(Method::PUT, &format!("/v1/{plural}/{name}"))
+        .query("dry_run", dry_run.to_string());
     let response: Value = request.body(&json!({"spec": spec})).json().await?;
     if format == Format::Table {
         let outcome = match response["kind"] == "Operation" {
@@ -319,8 +397,13 @@ async fn publish(
 }
 
 fn scorecard(team: Option<&str>, format: Format, context: &Context) -> Result<(), Failure> {
-    let mut teams: BTreeMap<String, Scorecard> = context
-        .call(context.client()?.request(Method::GET, "/v1/compliance").timeout(SCAN_TIMEOUT).json())?;
+    let mut teams: BTreeMap<String, Scorecard> = context.call(
+        context
+            .client()?
+            .request(Method::GET, "/v1/compliance")
+            .timeout(SCAN_TIMEOUT)
+            .json(),
+    )?;
     teams.retain(|name, _| team.is_none_or(|team| team == name));
     if let Some(team) = team.filter(|_| teams.is_empty()) {
         return Err(Failure::failed(format!("no resource belongs to {team}")));
@@ -329,7 +412,13 @@ fn scorecard(team: Option<&str>, format: Format, context: &Context) -> Result<()
         return output::json(&teams);
     }
     let mut table = Table::new(&["TEAM", "SCORE", "PASSED", "FINDINGS"]);
-    for (team, Scorecard { total, findings, .. }) in &teams {
+    for (
+        team,
+        Scorecard {
+            total, findings, ..
+        },
+    ) in &teams
+    {
         let score = (total.passed * 100)
             .checked_div(total.checks)
             .map_or_else(|| "-".to_owned(), |percent| format!("{percent} %"));
@@ -344,5 +433,8 @@ fn scorecard(team: Option<&str>, format: Format, context: &Context) -> Result<()
         );
     }
     table.print()?;
-    teams.values().flat_map(|it| &it.findings).try_for_each(|finding| print_finding(finding, false))
+    teams
+        .values()
+        .flat_map(|it| &it.findings)
+        .try_for_each(|finding| print_finding(finding, false))
 }

@@ -59,9 +59,17 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         if args.output == StatusFormat::Json {
             return output::json(&status);
         }
-        let clear_screen = if args.watch && io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };
+        let clear_screen = if args.watch && io::stdout().is_terminal() {
+            "\x1b[H\x1b[2J"
+        } else {
+            ""
+        };
         let tables = render(&status, args.output == StatusFormat::Wide, paint);
-        output::bytes([clear_screen, &tables, &paragraphs(witness(context), paint)].concat().as_bytes())
+        output::bytes(
+            [clear_screen, &tables, &paragraphs(witness(context), paint)]
+                .concat()
+                .as_bytes(),
+        )
     };
     context.block_on(async {
         print(client.get("/v1/status").await?)?;
@@ -80,10 +88,17 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 
 /// A witness does not report to the API server, so its state is read from the local data directory.
 fn witness(context: &Context) -> Option<Cell> {
-    let name = DataDir::open(context.data()).ok()?.manifest().ok()?.witness?.name;
-    let record = files::read_json::<Record>(&context.data().join(format!("dc/{name}/run/etcd.json")));
+    let name = DataDir::open(context.data())
+        .ok()?
+        .manifest()
+        .ok()?
+        .witness?
+        .name;
+    let record =
+        files::read_json::<Record>(&context.data().join(format!("dc/{name}/run/etcd.json")));
     let is_running = record.ok().flatten().is_some_and(|record| {
-        proc::stat(record.pid).is_ok_and(|stat| stat.is_alive() && stat.start_ticks == record.start_ticks)
+        proc::stat(record.pid)
+            .is_ok_and(|stat| stat.is_alive() && stat.start_ticks == record.start_ticks)
     });
     Some(if is_running {
         format!("the witness {name} is running").into()
@@ -98,7 +113,9 @@ fn witness(context: &Context) -> Option<Cell> {
 /// Renders the status as tables, followed by warnings and operations in progress.
 pub(super) fn render(status: &Status, wide: bool, paint: Paint) -> String {
     let tables = [units(status), replicas(status, wide), data_centers(status)];
-    let mut sections = tables.map(|table| table.wrapped(WIDTH).render(paint)).to_vec();
+    let mut sections = tables
+        .map(|table| table.wrapped(WIDTH).render(paint))
+        .to_vec();
     sections.extend(Some(paragraphs(notes(status), paint)).filter(|notes| !notes.is_empty()));
     sections.join("\n")
 }
@@ -110,7 +127,14 @@ fn paragraphs(cells: impl IntoIterator<Item = Cell>, paint: Paint) -> String {
 }
 
 fn units(status: &Status) -> Table {
-    let mut table = Table::new(&["UNIT", "HOME", "EPOCH", "PHASE", "REPLICATION", "IF THE HOME FAILS"]);
+    let mut table = Table::new(&[
+        "UNIT",
+        "HOME",
+        "EPOCH",
+        "PHASE",
+        "REPLICATION",
+        "IF THE HOME FAILS",
+    ]);
     for (name, view) in &status.units {
         let unit = &view.unit.status;
         let tone = match unit.phase {
@@ -139,15 +163,22 @@ fn units(status: &Status) -> Table {
 }
 
 fn failover_outcome(UnitView { unit, rpo, .. }: &UnitView) -> Cell {
-    let failover =
-        rpo.to.as_ref().map_or_else(|| "fails over".to_owned(), |dc| format!("fails over to {dc}"));
-    let at_risk = rpo.at_risk.map_or_else(|| "an unknown amount".to_owned(), format::lag);
+    let failover = rpo.to.as_ref().map_or_else(
+        || "fails over".to_owned(),
+        |dc| format!("fails over to {dc}"),
+    );
+    let at_risk = rpo
+        .at_risk
+        .map_or_else(|| "an unknown amount".to_owned(), format::lag);
     match (rpo.automatic, rpo.at_risk_bytes) {
         _ if unit.status.phase != Phase::Serving => "-".into(),
         (true, Some(0)) => Cell::new(format!("{failover}, no data loss"), Tone::Good),
         (true, None) => Cell::new(format!("{failover}, data loss unknown"), Tone::Bad),
         (true, _) => Cell::new(format!("{failover}, may lose {at_risk}"), Tone::Warning),
-        (false, _) => Cell::new(format!("manual failover, may lose {at_risk}: {}", rpo.reason), Tone::Bad),
+        (false, _) => Cell::new(
+            format!("manual failover, may lose {at_risk}: {}", rpo.reason),
+            Tone::Bad,
+        ),
     }
 }
 
@@ -155,16 +186,26 @@ fn replicas(status: &Status, wide: bool) -> Table {
     let mut table = Table::new(&["UNIT", "REPLICA", "STATE", "IN SYNC SET", "LAG"]);
     for (name, view) in &status.units {
         for (dc, replica) in &view.replicas {
-            let in_sync_set = view.unit.status.desired_set().is_some_and(|set| set.members.contains(dc));
+            let in_sync_set = view
+                .unit
+                .status
+                .desired_set()
+                .is_some_and(|set| set.members.contains(dc));
             let lag = if wide {
                 view.rpo.lag.get(dc).copied().map(format::lag)
             } else {
-                replica.lag_bytes.filter(|_| replica.reporting).map(format::bytes)
+                replica
+                    .lag_bytes
+                    .filter(|_| replica.reporting)
+                    .map(format::bytes)
             };
             let (sync, lag) = if *dc == view.unit.status.home {
                 ("-", "-")
             } else {
-                (if in_sync_set { "yes" } else { "no" }, lag.as_deref().unwrap_or("unknown"))
+                (
+                    if in_sync_set { "yes" } else { "no" },
+                    lag.as_deref().unwrap_or("unknown"),
+                )
             };
             table.row([
                 name.as_str().into(),
@@ -179,14 +220,20 @@ fn replicas(status: &Status, wide: bool) -> Table {
 }
 
 fn replica_state(replica: &ReplicaView) -> Cell {
-    let (text, tone) = match replica.report.as_ref().filter(|_| replica.reporting).map(|report| &report.state)
+    let (text, tone) = match replica
+        .report
+        .as_ref()
+        .filter(|_| replica.reporting)
+        .map(|report| &report.state)
     {
         None => ("unknown", Tone::Bad),
         Some(ReplicaState::Preparing { task }) => (task.as_str(), Tone::Warning),
         Some(ReplicaState::Stopped { .. }) => ("stopped", Tone::Bad),
         Some(ReplicaState::Starting) => ("starting", Tone::Warning),
         Some(ReplicaState::Detached { .. }) => ("standby, detached", Tone::Warning),
-        Some(ReplicaState::Following { streaming: true, .. }) => ("standby, streaming", Tone::Good),
+        Some(ReplicaState::Following {
+            streaming: true, ..
+        }) => ("standby, streaming", Tone::Good),
         Some(ReplicaState::Following { .. }) => ("standby, connecting", Tone::Warning),
         Some(ReplicaState::Primary { open: true, .. }) => ("primary", Tone::Good),
         Some(ReplicaState::Primary { .. }) => ("primary, not accepting clients", Tone::Warning),
@@ -210,14 +257,28 @@ fn data_centers(status: &Status) -> Table {
             (false, Some(age)) => Cell::new(format!("unreachable for {} s", age / 1000), Tone::Bad),
             (false, None) => Cell::new("unknown", Tone::Bad),
         };
-        table.row([dc.as_str().into(), health, gateway(status, dc), format::join(instances).into()]);
+        table.row([
+            dc.as_str().into(),
+            health,
+            gateway(status, dc),
+            format::join(instances).into(),
+        ]);
     }
     table
 }
 
 fn gateway(status: &Status, dc: &DcId) -> Cell {
-    let report = status.gateways.get(dc).filter(|view| view.reporting).and_then(|view| view.report.as_ref());
-    match report.map(|report| (report.table < status.routing, report.held.values().sum::<u64>())) {
+    let report = status
+        .gateways
+        .get(dc)
+        .filter(|view| view.reporting)
+        .and_then(|view| view.report.as_ref());
+    match report.map(|report| {
+        (
+            report.table < status.routing,
+            report.held.values().sum::<u64>(),
+        )
+    }) {
         None => Cell::new("unknown", Tone::Bad),
         Some((true, _)) => Cell::new("routes outdated", Tone::Warning),
         Some((_, 0)) => Cell::new("healthy", Tone::Good),
@@ -231,25 +292,50 @@ fn notes(status: &Status) -> Vec<Cell> {
     if status.leader.is_empty() {
         add(Tone::Bad, "the control plane has no leader".to_owned());
     } else if status.agents.keys().any(|dc| dc.as_str() == status.leader) {
-        add(Tone::Plain, format!("control plane leader: {}", status.leader));
+        add(
+            Tone::Plain,
+            format!("control plane leader: {}", status.leader),
+        );
     }
     if let Some(alarm) = status.store.as_ref().and_then(|store| store.alarm.as_ref()) {
         add(Tone::Bad, format!("store alarm: {alarm}"));
     }
     for (name, host) in &status.hosts {
         // The table of data centers shows those without any reporting host.
-        if !host.reporting && status.agents.get(&host.dc).is_some_and(|agents| agents.reporting) {
-            let tone = if host.phase == HostPhase::Drained { Tone::Plain } else { Tone::Bad };
-            add(tone, format!("host {name} ({}) is not reporting", host.phase));
+        if !host.reporting
+            && status
+                .agents
+                .get(&host.dc)
+                .is_some_and(|agents| agents.reporting)
+        {
+            let tone = if host.phase == HostPhase::Drained {
+                Tone::Plain
+            } else {
+                Tone::Bad
+            };
+            add(
+                tone,
+                format!("host {name} ({}) is not reporting", host.phase),
+            );
         } else if host.phase != HostPhase::Active {
             add(Tone::Warning, format!("host {name} is {}", host.phase));
         }
     }
     for view in status.units.values() {
-        for condition in view.unit.status.conditions.iter().filter(|condition| condition.kind == PLACED) {
+        for condition in view
+            .unit
+            .status
+            .conditions
+            .iter()
+            .filter(|condition| condition.kind == PLACED)
+        {
             add(
                 Tone::Bad,
-                format!("{} has a replica without a host: {}", view.unit.name(), condition.reason),
+                format!(
+                    "{} has a replica without a host: {}",
+                    view.unit.name(),
+                    condition.reason
+                ),
             );
         }
         unit_warnings(view, status.at, &mut add);
@@ -258,10 +344,18 @@ fn notes(status: &Status) -> Vec<Cell> {
         }
     }
     for operation in &status.operations {
-        let event = operation.status.events.last().map_or("", |event| &event.reason);
+        let event = operation
+            .status
+            .events
+            .last()
+            .map_or("", |event| &event.reason);
         add(
             Tone::Warning,
-            format!("operation {} is {}: {event}", operation.name(), operations::state(operation)),
+            format!(
+                "operation {} is {}: {event}",
+                operation.name(),
+                operations::state(operation)
+            ),
         );
     }
     for (key, error) in &status.unreadable {
@@ -274,56 +368,123 @@ fn unit_warnings(view: &UnitView, now: Timestamp, add: &mut impl FnMut(Tone, Str
     let (name, unit, durability) = (view.unit.name(), &view.unit.status, &view.rpo.durability);
     match (durability.fully_replicated, view.unit.spec.durability) {
         (ConditionStatus::Unknown, _) => {
-            add(Tone::Bad, format!("durability of {name} is unknown: {}", durability.reason));
+            add(
+                Tone::Bad,
+                format!("durability of {name} is unknown: {}", durability.reason),
+            );
         }
         (ConditionStatus::False, Durability::Synchronous) => {
-            let age =
-                durability.since.map(|since| format!(" ({})", format::age(now, since))).unwrap_or_default();
-            add(Tone::Bad, format!("durability of {name} is degraded{age}: {}", durability.reason));
+            let age = durability
+                .since
+                .map(|since| format!(" ({})", format::age(now, since)))
+                .unwrap_or_default();
+            add(
+                Tone::Bad,
+                format!(
+                    "durability of {name} is degraded{age}: {}",
+                    durability.reason
+                ),
+            );
         }
         _ => {}
     }
     for interval in &unit.unverified {
-        if interval.until.is_some_and(|until| now.duration_since(until) < UNVERIFIED_RETENTION) {
+        if interval
+            .until
+            .is_some_and(|until| now.duration_since(until) < UNVERIFIED_RETENTION)
+        {
             add(
                 Tone::Bad,
-                format!("data loss in {name} is unknown: {interval}; run `dujiang unit losses {name}`"),
+                format!(
+                    "data loss in {name} is unknown: {interval}; run `dujiang unit losses {name}`"
+                ),
             );
         }
     }
-    if let Some(last) = unit.last_failover.as_ref().filter(|last| last.consecutive > 1) {
+    if let Some(last) = unit
+        .last_failover
+        .as_ref()
+        .filter(|last| last.consecutive > 1)
+    {
         let (count, from, at) = (last.consecutive, &last.from, last.at);
-        add(Tone::Bad, format!("{name} has failed over {count} times in a row, last from {from} at {at:.0}"));
+        add(
+            Tone::Bad,
+            format!("{name} has failed over {count} times in a row, last from {from} at {at:.0}"),
+        );
     }
-    let home_reports = view.replicas.get(&unit.home).is_some_and(|home| home.reporting);
+    let home_reports = view
+        .replicas
+        .get(&unit.home)
+        .is_some_and(|home| home.reporting);
     if (unit.phase != Phase::Serving || !home_reports) && !view.waiting.is_empty() {
-        add(if home_reports { Tone::Warning } else { Tone::Bad }, format!("{name}: {}", view.waiting));
+        add(
+            if home_reports {
+                Tone::Warning
+            } else {
+                Tone::Bad
+            },
+            format!("{name}: {}", view.waiting),
+        );
     }
 }
 
 fn replica_warnings(name: &str, replica: &ReplicaView, add: &mut impl FnMut(Tone, String)) {
-    let Some(report) = &replica.report else { return };
+    let Some(report) = &replica.report else {
+        return;
+    };
     if let Some(error) = &report.error {
         add(Tone::Bad, format!("{name}: {error}"));
     }
     for drift in &report.drift {
         add(
             Tone::Bad,
-            format!("{name}: configuration drift at {:.0}: {} ({})", drift.at, drift.setting, drift.source),
+            format!(
+                "{name}: configuration drift at {:.0}: {} ({})",
+                drift.at, drift.setting, drift.source
+            ),
         );
     }
-    let Some(health) = replica.reporting.then_some(&report.health) else { return };
+    let Some(health) = replica.reporting.then_some(&report.health) else {
+        return;
+    };
     if let Some(cause) = &health.damage {
         add(Tone::Bad, format!("damaged {name}: {cause}"));
-        add(Tone::Plain, health.remedy.as_deref().unwrap_or("it is being rebuilt automatically").to_owned());
-    } else if let Some(old) = health.quarantine.as_ref().filter(|_| health.recent_rebuilds > 0) {
-        add(Tone::Warning, format!("rebuilt {name} within the last hour; the cause was: {}", old.cause));
+        add(
+            Tone::Plain,
+            health
+                .remedy
+                .as_deref()
+                .unwrap_or("it is being rebuilt automatically")
+                .to_owned(),
+        );
+    } else if let Some(old) = health
+        .quarantine
+        .as_ref()
+        .filter(|_| health.recent_rebuilds > 0)
+    {
+        add(
+            Tone::Warning,
+            format!(
+                "rebuilt {name} within the last hour; the cause was: {}",
+                old.cause
+            ),
+        );
         add(Tone::Plain, format!("the old files are in {}", old.path));
     }
-    if let Some(replay) =
-        health.replay.filter(|replay| replay.mode != ReplayMode::Running || replay.lag_ms >= 1000)
+    if let Some(replay) = health
+        .replay
+        .filter(|replay| replay.mode != ReplayMode::Running || replay.lag_ms >= 1000)
     {
-        let (bytes, seconds) = (format::bytes(replay.lag_bytes), format::seconds(replay.lag_ms));
-        add(Tone::Warning, format!("replay {} {name}: replay lag {bytes}, {seconds}", replay.mode));
+        let (bytes, seconds) = (
+            format::bytes(replay.lag_bytes),
+            format::seconds(replay.lag_ms),
+        );
+        add(
+            Tone::Warning,
+            format!(
+                "replay {} {name}: replay lag {bytes}, {seconds}",
+                replay.mode
+            ),
+        );
     }
 }

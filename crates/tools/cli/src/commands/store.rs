@@ -103,9 +103,18 @@ struct RecoverArgs {
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     match &args.command {
         Command::Backup { file } => back_up(file, args.output, context),
-        Command::Restore { file, exclude_unit, yes } => {
+        Command::Restore {
+            file,
+            exclude_unit,
+            yes,
+        } => {
             let (backup, data) = (read_backup(file)?, DataDir::open(context.data())?);
-            let Header { platform, taken_at, revision, .. } = &backup.header;
+            let Header {
+                platform,
+                taken_at,
+                revision,
+                ..
+            } = &backup.header;
             if !yes {
                 confirm(&format!(
                     "Restore the control store of {platform} to {taken_at:.0} (revision {revision})? \
@@ -120,7 +129,9 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             // A full store may have no leader, so try each server.
             let mut result = Ok(());
             for client in context.client()?.per_endpoint() {
-                let request = client.request(Method::POST, "/v1/store/compact").timeout(COMPACTION_TIMEOUT);
+                let request = client
+                    .request(Method::POST, "/v1/store/compact")
+                    .timeout(COMPACTION_TIMEOUT);
                 result = context.call(request.send()).map(drop);
                 if result.is_ok() {
                     break;
@@ -139,30 +150,43 @@ fn back_up(file: &Path, format: Format, context: &Context) -> Result<(), Failure
     let platform = DataDir::open(context.data())?.manifest()?.platform;
     let content = context.call(context.local_client()?.get("/v1/store/backup"))?;
     let backup = Backup::new(content, platform.as_str(), VERSION, Timestamp::now());
-    let bytes = backup.encode().map_err(|e| Failure::because("cannot encode the backup", &e))?;
+    let bytes = backup
+        .encode()
+        .map_err(|e| Failure::because("cannot encode the backup", &e))?;
     Backup::decode(&bytes).map_err(|e| Failure::because("the backup failed verification", &e))?;
     let file = std::path::absolute(file).map_err(Failure::file("resolve", file))?;
-    files::write_durably(&file, &bytes, files::MODE_SECRET).map_err(Failure::file("write", &file))?;
-    let (Header { revision, entries, .. }, file) = (backup.header, file.to_string_lossy());
+    files::write_durably(&file, &bytes, files::MODE_SECRET)
+        .map_err(Failure::file("write", &file))?;
+    let (
+        Header {
+            revision, entries, ..
+        },
+        file,
+    ) = (backup.header, file.to_string_lossy());
     match format {
         Format::Json => output::json(
             &json!({"file": file, "platform": platform, "revision": revision, "entries": entries, "bytes": bytes.len()}),
         ),
-        Format::Table => {
-            output::line(format_args!("wrote {entries} records at revision {revision} to {file}"))
-        }
+        Format::Table => output::line(format_args!(
+            "wrote {entries} records at revision {revision} to {file}"
+        )),
     }
 }
 
 fn read_backup(file: &Path) -> Result<Backup, Failure> {
-    if std::fs::metadata(file).map_err(Failure::file("read", file))?.len() > BACKUP_BYTES_MAX {
+    if std::fs::metadata(file)
+        .map_err(Failure::file("read", file))?
+        .len()
+        > BACKUP_BYTES_MAX
+    {
         return Err(Failure::usage(format!(
             "{} exceeds the limit of {BACKUP_BYTES_MAX} bytes",
             file.display()
         )));
     }
     Backup::decode(&std::fs::read(file).map_err(Failure::file("read", file))?).map_err(|error| {
-        Failure::usage(format!("cannot restore {}: {error}", file.display())).hint("use another backup")
+        Failure::usage(format!("cannot restore {}: {error}", file.display()))
+            .hint("use another backup")
     })
 }
 
@@ -183,7 +207,10 @@ fn replace(
         result.entries, result.revision
     ))?;
     for path in &result.replaced {
-        output::line(format_args!("the old store was moved to {}", path.display()))?;
+        output::line(format_args!(
+            "the old store was moved to {}",
+            path.display()
+        ))?;
     }
     output::line("run `dujiang up`; each unit serves once all of its replicas have reported")
 }
@@ -192,24 +219,49 @@ fn recover(args: &RecoverArgs, format: Format, context: &Context) -> Result<(), 
     let (data, now) = (DataDir::open(context.data())?, Timestamp::now());
     let operator = context.block_on(store::authenticate(&context.operator()?, &data))?;
     if let Some(id) = &args.approve {
-        return replace(recovery::approve(&data, id, &operator, now), format, context);
+        return replace(
+            recovery::approve(&data, id, &operator, now),
+            format,
+            context,
+        );
     }
     let (Some(from), Some(reason)) = (&args.from, args.reason.clone()) else {
-        return Err(Failure::usage("--request requires --from DC and --reason TEXT"));
+        return Err(Failure::usage(
+            "--request requires --from DC and --reason TEXT",
+        ));
     };
-    let status = |path| context.call(context.local_client().ok()?.get::<Status>(path)).ok();
-    if let Some(Status { leader, .. }) = status("/v1/status").filter(|status| !status.leader.is_empty()) {
+    let status = |path| {
+        context
+            .call(context.local_client().ok()?.get::<Status>(path))
+            .ok()
+    };
+    if let Some(Status { leader, .. }) =
+        status("/v1/status").filter(|status| !status.leader.is_empty())
+    {
         return Err(Failure::rejected(format!(
             "the control plane is healthy and needs no recovery; its leader is {leader}"
         )));
     }
-    let (params, last_status) = (RecoverStore { from: from.clone(), reason }, status("/v1/status?last=true"));
+    let (params, last_status) = (
+        RecoverStore {
+            from: from.clone(),
+            reason,
+        },
+        status("/v1/status?last=true"),
+    );
     let request = recovery::request(&data, &params, &operator, last_status.as_ref(), now)?;
     if format == Format::Json {
         return output::json(&request);
     }
-    for (unit, lag) in request.lag.iter().filter_map(|(unit, replicas)| Some((unit, *replicas.get(from)?))) {
-        output::line(format_args!("last known replication lag of {unit} in {from}: {}", format::lag(lag)))?;
+    for (unit, lag) in request
+        .lag
+        .iter()
+        .filter_map(|(unit, replicas)| Some((unit, *replicas.get(from)?)))
+    {
+        output::line(format_args!(
+            "last known replication lag of {unit} in {from}: {}",
+            format::lag(lag)
+        ))?;
     }
     output::line(format_args!(
         "another operator must approve it: dujiang store recover --approve {}",

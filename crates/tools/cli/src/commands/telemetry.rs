@@ -35,13 +35,20 @@ pub struct Args {
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     logging::to_stderr();
     logging::abort_on_panic();
-    let identity_file = context.identity().map(ToOwned::to_owned).unwrap_or_default();
+    let identity_file = context
+        .identity()
+        .map(ToOwned::to_owned)
+        .unwrap_or_default();
     let options = Options {
         dc: args.dc.clone(),
         data: context.data().to_owned(),
         identity: context.required_identity()?,
         identity_file,
-        control: context.required_controls()?.iter().map(|url| address(url)).collect::<Result<_, _>>()?,
+        control: context
+            .required_controls()?
+            .iter()
+            .map(|url| address(url))
+            .collect::<Result<_, _>>()?,
         members: args.members.iter().cloned().collect(),
         listen: args.listen,
         long_term_interval: LONG_TERM_INTERVAL,
@@ -55,5 +62,6 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 
 fn address(url: &str) -> Result<SocketAddr, Failure> {
     let host = url.trim_start_matches("https://").trim_end_matches('/');
-    host.parse().map_err(|e| Failure::usage(format!("--control {url}: {e}")))
+    host.parse()
+        .map_err(|e| Failure::usage(format!("--control {url}: {e}")))
 }

@@ -93,7 +93,11 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             }
         }
         Command::Delete(args) => {
-            context.call(client.request(Method::DELETE, &format!("/v1/tokens/{}", args.id)).send())?;
+            context.call(
+                client
+                    .request(Method::DELETE, &format!("/v1/tokens/{}", args.id))
+                    .send(),
+            )?;
             output::line(format_args!("{} deleted", args.id))
         }
     }
@@ -107,26 +111,48 @@ fn create(args: &Create, context: &Context, client: &Client) -> Result<(), Failu
     let pki_error = |error: dujiang_pki::Error| Failure::because("cannot create the token", &error);
     let key = SigningRequest::new().map_err(pki_error)?;
     let ttl_s = u32::try_from(args.ttl.as_secs()).unwrap_or(u32::MAX);
-    let request = JoinTokenRequest { host: args.host.clone(), ttl_s, request: key.pem().to_owned() };
+    let request = JoinTokenRequest {
+        host: args.host.clone(),
+        ttl_s,
+        request: key.pem().to_owned(),
+    };
     let reply: JoinTokenResponse = context.call(client.post("/v1/tokens", &request))?;
-    let bundle = Bundle::from_response(&key, reply.certificate.certificate, reply.certificate.ca_certificate);
-    let secret = bundle.and_then(dujiang_pki::JoinToken::new).map_err(pki_error)?;
+    let bundle = Bundle::from_response(
+        &key,
+        reply.certificate.certificate,
+        reply.certificate.ca_certificate,
+    );
+    let secret = bundle
+        .and_then(dujiang_pki::JoinToken::new)
+        .map_err(pki_error)?;
     if let Some(out) = &args.out {
         token::write(&secret, out)?;
     }
-    let JoinToken { id, host, expires_at, pending_approval: awaits, .. } = &reply.token;
+    let JoinToken {
+        id,
+        host,
+        expires_at,
+        pending_approval: awaits,
+        ..
+    } = &reply.token;
     if let Some(operation) = awaits {
         eprintln!("the token requires approval by another user: dujiang approve {operation}");
     }
     if args.output == Format::Table {
-        eprintln!("on {host}, run: dujiang join TOKEN_FILE --control {}", reply.control.join(","));
+        eprintln!(
+            "on {host}, run: dujiang join TOKEN_FILE --control {}",
+            reply.control.join(",")
+        );
     }
     match (args.output, &args.out) {
         (Format::Json, Some(out)) => output::json(&json!({"token": reply.token, "file": out})),
-        (Format::Json, None) => output::json(&json!({"token": reply.token, "secret": secret.to_line()})),
-        (Format::Table, Some(out)) => {
-            output::line(format_args!("{id} admits {host} until {expires_at:.0}: {}", out.display()))
+        (Format::Json, None) => {
+            output::json(&json!({"token": reply.token, "secret": secret.to_line()}))
         }
+        (Format::Table, Some(out)) => output::line(format_args!(
+            "{id} admits {host} until {expires_at:.0}: {}",
+            out.display()
+        )),
         // Only the token goes to standard output, so that it can be piped.
         (Format::Table, None) => {
             eprintln!("{id} admits {host} until {expires_at:.0}");
@@ -141,7 +167,9 @@ fn table(tokens: &[JoinToken], now: Timestamp) -> Table {
         let used = match &token.used {
             Some(used) => Cell::new(format!("{:.0}", used.at), Tone::Good),
             None if token.expires_at <= now => Cell::new("expired", Tone::Plain),
-            None if token.pending_approval.is_some() => Cell::new("awaiting approval", Tone::Warning),
+            None if token.pending_approval.is_some() => {
+                Cell::new("awaiting approval", Tone::Warning)
+            }
             None => Cell::new("unused", Tone::Warning),
         };
         table.row([

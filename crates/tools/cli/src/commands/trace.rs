@@ -37,14 +37,18 @@ pub struct Args {
 
 /// Extracts the trace ID from a bare ID or a traceparent.
 fn trace_id(text: &str) -> Result<String, String> {
-    let id =
-        text.split('-').find(|child| child.len() == 32 && child.bytes().all(|byte| byte.is_ascii_hexdigit()));
-    id.map(str::to_lowercase).ok_or_else(|| "a trace ID has 32 hexadecimal digits".to_owned())
+    let id = text
+        .split('-')
+        .find(|child| child.len() == 32 && child.bytes().all(|byte| byte.is_ascii_hexdigit()));
+    id.map(str::to_lowercase)
+        .ok_or_else(|| "a trace ID has 32 hexadecimal digits".to_owned())
 }
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let Some(trace) = &args.trace else { return slowest(args.output, context) };
+    let Some(trace) = &args.trace else {
+        return slowest(args.output, context);
+    };
     let lines = lines(context, &[("trace", trace)])?;
     let spans = depth_first(lines.iter().filter_map(Span::from_line).collect());
     if args.output == Format::Json {
@@ -61,8 +65,13 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 }
 
 fn lines(context: &Context, filters: &[(&'static str, &str)]) -> Result<Vec<Line>, Failure> {
-    let request = context.client()?.request(Method::GET, "/v1/logs").query("limit", LINES.to_string());
-    let request = filters.iter().fold(request, |request, (name, value)| request.query(name, value));
+    let request = context
+        .client()?
+        .request(Method::GET, "/v1/logs")
+        .query("limit", LINES.to_string());
+    let request = filters
+        .iter()
+        .fold(request, |request, (name, value)| request.query(name, value));
     let page: Page = context.call(request.json())?;
     Ok(page.lines)
 }
@@ -70,8 +79,15 @@ fn lines(context: &Context, filters: &[(&'static str, &str)]) -> Result<Vec<Line
 /// Lists the slowest of the recently sampled client requests.
 fn slowest(format: Format, context: &Context) -> Result<(), Failure> {
     let since = (Timestamp::now() - SignedDuration::from_mins(15)).to_string();
-    let filters = [("query", "\"span id\" from=client"), ("process", "gateway"), ("from", &since)];
-    let mut spans: Vec<Span> = lines(context, &filters)?.iter().filter_map(Span::from_line).collect();
+    let filters = [
+        ("query", "\"span id\" from=client"),
+        ("process", "gateway"),
+        ("from", &since),
+    ];
+    let mut spans: Vec<Span> = lines(context, &filters)?
+        .iter()
+        .filter_map(Span::from_line)
+        .collect();
     spans.sort_by_key(|span| std::cmp::Reverse(span.duration_us));
     spans.truncate(SLOWEST);
     if format == Format::Json {
@@ -95,27 +111,48 @@ fn slowest(format: Format, context: &Context) -> Result<(), Failure> {
 fn depth_first(mut spans: Vec<Span>) -> Vec<(usize, Span)> {
     spans.sort_by_key(|span| (span.start, std::cmp::Reverse(span.duration_us)));
     let is_known = |id: &String| spans.iter().any(|span| span.id == *id);
-    let (roots, mut rest): (Vec<Span>, Vec<Span>) =
-        spans.clone().into_iter().partition(|span| !span.parent.as_ref().is_some_and(is_known));
+    let (roots, mut rest): (Vec<Span>, Vec<Span>) = spans
+        .clone()
+        .into_iter()
+        .partition(|span| !span.parent.as_ref().is_some_and(is_known));
     let mut stack: Vec<(usize, Span)> = roots.into_iter().rev().map(|span| (0, span)).collect();
     let mut ordered = Vec::with_capacity(spans.len());
     while let Some((depth, span)) = stack.pop() {
-        let (children, others) = rest.into_iter().partition(|other| other.parent.as_ref() == Some(&span.id));
+        let (children, others) = rest
+            .into_iter()
+            .partition(|other| other.parent.as_ref() == Some(&span.id));
         rest = others;
-        stack.extend(Vec::into_iter(children).rev().map(|child| (depth + 1, child)));
+        stack.extend(
+            Vec::into_iter(children)
+                .rev()
+                .map(|child| (depth + 1, child)),
+        );
         ordered.push((depth, span));
     }
     ordered
 }
 
 fn render(spans: &[(usize, Span)], paint: Paint) -> String {
-    let start = spans.iter().map(|(_, span)| span.start).min().unwrap_or_default();
-    let since = |time: Timestamp| u64::try_from(time.duration_since(start).as_micros()).unwrap_or_default();
-    let total = spans.iter().map(|(_, span)| since(span.start) + span.duration_us).max().unwrap_or_default();
+    let start = spans
+        .iter()
+        .map(|(_, span)| span.start)
+        .min()
+        .unwrap_or_default();
+    let since =
+        |time: Timestamp| u64::try_from(time.duration_since(start).as_micros()).unwrap_or_default();
+    let total = spans
+        .iter()
+        .map(|(_, span)| since(span.start) + span.duration_us)
+        .max()
+        .unwrap_or_default();
     let mut table = Table::new(&["OFFSET", "DURATION", "", "PROCESS", "SPAN"]);
     for (depth, span) in spans {
         let offset = since(span.start);
-        let unit = span.unit.as_ref().map(|unit| format!("  {unit}")).unwrap_or_default();
+        let unit = span
+            .unit
+            .as_ref()
+            .map(|unit| format!("  {unit}"))
+            .unwrap_or_default();
         table.row([
             format_micros(offset).into(),
             format_micros(span.duration_us).into(),
@@ -167,8 +204,20 @@ mod tests {
             span("message", Some("request"), 5_000, 1_000),
         ];
         let ordered = depth_first(spans);
-        let names: Vec<_> = ordered.iter().map(|(depth, span)| (*depth, span.name.as_str())).collect();
-        assert_eq!(names, [(0, "gateway"), (1, "request"), (2, "queue"), (2, "commit"), (2, "message")]);
+        let names: Vec<_> = ordered
+            .iter()
+            .map(|(depth, span)| (*depth, span.name.as_str()))
+            .collect();
+        assert_eq!(
+            names,
+            [
+                (0, "gateway"),
+                (1, "request"),
+                (2, "queue"),
+                (2, "commit"),
+                (2, "message")
+            ]
+        );
         let text = render(&ordered, Paint::none());
         assert!(text.contains("0.60 ms  0.30 ms      ━ "), "{text}");
         assert!(text.contains("chengdu-1/shop      commit"), "{text}");
@@ -177,7 +226,10 @@ mod tests {
     #[test]
     fn accepts_traceparent() {
         let id = "4bf92f3577b34da6a3ce929d0e0e4736";
-        assert_eq!(trace_id(&format!("00-{id}-00f067aa0ba902b7-01")).unwrap(), id);
+        assert_eq!(
+            trace_id(&format!("00-{id}-00f067aa0ba902b7-01")).unwrap(),
+            id
+        );
         assert_eq!(trace_id(&id.to_uppercase()).unwrap(), id);
         assert!(trace_id("4bf9").is_err());
     }

@@ -25,7 +25,23 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub fn run(Args { kind, name, options }: &Args, context: &Context) -> Result<(), Failure> {
-    let kind = find_kind(&context.block_on(discover(&context.client()?))?, kind)?.plural.clone();
-    operations::start(&OperationSpec::new(&Undelete { kind, object: name.clone() }), options, context)
+pub fn run(
+    Args {
+        kind,
+        name,
+        options,
+    }: &Args,
+    context: &Context,
+) -> Result<(), Failure> {
+    let kind = find_kind(&context.block_on(discover(&context.client()?))?, kind)?
+        .plural
+        .clone();
+    operations::start(
+        &OperationSpec::new(&Undelete {
+            kind,
+            object: name.clone(),
+        }),
+        options,
+        context,
+    )
 }

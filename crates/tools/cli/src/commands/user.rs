@@ -123,14 +123,23 @@ async fn execute(command: &Command, client: &Client) -> Result<(), Failure> {
                 Format::Table => table(&list.items).print(),
             }
         }
-        Command::Create(Create { roles: Roles { target, roles }, display, service }) => {
+        Command::Create(Create {
+            roles: Roles { target, roles },
+            display,
+            service,
+        }) => {
             if client.get_opt::<User>(&path(&target.name)).await?.is_some() {
                 return Err(Failure::usage(format!("user {} already exists", target.name)).hint(
                     "change roles with `dujiang user roles`, or the password with `dujiang user reset`",
                 ));
             }
             let roles = roles.iter().cloned().collect();
-            let request = UserRequest { display: display.clone(), roles, disabled: false, service: *service };
+            let request = UserRequest {
+                display: display.clone(),
+                roles,
+                disabled: false,
+                service: *service,
+            };
             let created = client
                 .request(Method::PUT, &path(&target.name))
                 .body(&request)
@@ -145,9 +154,12 @@ async fn execute(command: &Command, client: &Client) -> Result<(), Failure> {
         }
         Command::Disable(target) => change(client, target, |request| request.disabled = true).await,
         Command::Enable(target) => change(client, target, |request| request.disabled = false).await,
-        Command::Reset(target) => {
-            print(&client.post(&format!("{}/reset", path(&target.name)), &()).await?, target.output.output)
-        }
+        Command::Reset(target) => print(
+            &client
+                .post(&format!("{}/reset", path(&target.name)), &())
+                .await?,
+            target.output.output,
+        ),
         Command::Delete(UserArgs { name, output }) => {
             if let Some(pending) = client.request(Method::DELETE, &path(name)).json().await? {
                 return operations::print(&pending, output.output);
@@ -171,8 +183,20 @@ async fn change(
     target: &UserArgs,
     change: impl FnOnce(&mut UserRequest),
 ) -> Result<(), Failure> {
-    let User { revision, display, roles, disabled, service, .. } = client.get(&path(&target.name)).await?;
-    let mut request = UserRequest { display, roles, disabled, service };
+    let User {
+        revision,
+        display,
+        roles,
+        disabled,
+        service,
+        ..
+    } = client.get(&path(&target.name)).await?;
+    let mut request = UserRequest {
+        display,
+        roles,
+        disabled,
+        service,
+    };
     change(&mut request);
     let precondition = Precondition::Revision(revision.0);
     print(
@@ -196,12 +220,20 @@ fn print(outcome: &ChangeResponse, format: Format) -> Result<(), Failure> {
     }
     let state = match user {
         User { disabled: true, .. } => "is disabled",
-        User { service: true, .. } => "is a service account; create a token with `dujiang user token create`",
+        User { service: true, .. } => {
+            "is a service account; create a token with `dujiang user token create`"
+        }
         _ => "is active",
     };
-    output::line(format_args!("{} ({}) {state}", user.name, join(&user.roles)))?;
+    output::line(format_args!(
+        "{} ({}) {state}",
+        user.name,
+        join(&user.roles)
+    ))?;
     match &user.one_time_password {
-        Some(password) => output::line(format_args!("one-time password, shown only now: {password}")),
+        Some(password) => output::line(format_args!(
+            "one-time password, shown only now: {password}"
+        )),
         None => Ok(()),
     }
 }
@@ -211,12 +243,19 @@ fn table(users: &[User]) -> Table {
     for user in users {
         let state = match user {
             User { disabled: true, .. } => Cell::new("disabled", Tone::Bad),
-            User { locked_until: Some(until), .. } => {
-                Cell::new(format!("locked out until {until:.0}"), Tone::Warning)
-            }
-            User { must_change_password: true, .. } => Cell::new("must change password", Tone::Warning),
+            User {
+                locked_until: Some(until),
+                ..
+            } => Cell::new(format!("locked out until {until:.0}"), Tone::Warning),
+            User {
+                must_change_password: true,
+                ..
+            } => Cell::new("must change password", Tone::Warning),
             User { service: true, .. } => Cell::new("service account", Tone::Good),
-            User { second_factor: true, .. } => Cell::new("active, with TOTP", Tone::Good),
+            User {
+                second_factor: true,
+                ..
+            } => Cell::new("active, with TOTP", Tone::Good),
             _ => Cell::new("active", Tone::Good),
         };
         table.row([

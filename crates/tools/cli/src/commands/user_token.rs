@@ -77,14 +77,21 @@ struct Delete {
 
 pub(super) async fn execute(args: &Args, client: &Client) -> Result<(), Failure> {
     match &args.command {
-        Command::Create(Create { name, ttl, roles, label, output }) => {
+        Command::Create(Create {
+            name,
+            ttl,
+            roles,
+            label,
+            output,
+        }) => {
             let request = AccessTokenRequest {
                 label: label.clone(),
                 roles: roles.iter().cloned().collect::<BTreeSet<_>>(),
                 ttl_s: u32::try_from(ttl.as_secs()).unwrap_or(u32::MAX),
             };
-            let created: AccessTokenResponse =
-                client.post(&format!("/v1/users/{name}/tokens"), &request).await?;
+            let created: AccessTokenResponse = client
+                .post(&format!("/v1/users/{name}/tokens"), &request)
+                .await?;
             if *output == Format::Json {
                 return output::json(&created);
             }
@@ -99,19 +106,31 @@ pub(super) async fn execute(args: &Args, client: &Client) -> Result<(), Failure>
             let list: AccessTokenList = client.get(&format!("/v1/users/{name}/tokens")).await?;
             match output {
                 Format::Json => output::json(&list),
-                Format::Table if list.items.is_empty() => output::line(format_args!("{name} has no tokens")),
+                Format::Table if list.items.is_empty() => {
+                    output::line(format_args!("{name} has no tokens"))
+                }
                 Format::Table => table(&list).print(),
             }
         }
         Command::Delete(Delete { name, id }) => {
-            client.request(Method::DELETE, &format!("/v1/users/{name}/tokens/{id}")).send().await?;
+            client
+                .request(Method::DELETE, &format!("/v1/users/{name}/tokens/{id}"))
+                .send()
+                .await?;
             output::line(format_args!("{id} revoked"))
         }
     }
 }
 
 fn table(list: &AccessTokenList) -> Table {
-    let mut table = Table::new(&["TOKEN", "PURPOSE", "ROLES", "CREATED BY", "LAST USED", "EXPIRES"]);
+    let mut table = Table::new(&[
+        "TOKEN",
+        "PURPOSE",
+        "ROLES",
+        "CREATED BY",
+        "LAST USED",
+        "EXPIRES",
+    ]);
     for token in &list.items {
         let used = token.used_at > token.created_at;
         table.row([
@@ -119,7 +138,12 @@ fn table(list: &AccessTokenList) -> Table {
             token.label.as_str().into(),
             join(&token.roles).into(),
             token.created_by.as_str().into(),
-            if used { format!("{:.0}", token.used_at) } else { "never".to_owned() }.into(),
+            if used {
+                format!("{:.0}", token.used_at)
+            } else {
+                "never".to_owned()
+            }
+            .into(),
             format!("{:.0}", token.expires_at).into(),
         ]);
     }

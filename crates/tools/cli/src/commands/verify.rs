@@ -34,7 +34,8 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let (client, spinner) = (context.client()?, Progress::new());
     spinner.update("running the checker");
     let findings = context.block_on(async {
-        let environment = Environment::fetch(&client, context.data(), Some(&args.application)).await?;
+        let environment =
+            Environment::fetch(&client, context.data(), Some(&args.application)).await?;
         dujiang_drill::check(&environment, args.journal.clone(), BTreeSet::new()).await
     });
     spinner.clear();
@@ -46,10 +47,21 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             output::line(format_args!("{}: {}", measurement.name, measurement.value))?;
         }
         if args.journal.is_some() {
-            output::line(format_args!("acknowledged writes found: {}", findings.writes.acknowledged))?;
+            output::line(format_args!(
+                "acknowledged writes found: {}",
+                findings.writes.acknowledged
+            ))?;
         }
-        findings.notes.iter().chain(&findings.violations).try_for_each(output::line)?;
+        findings
+            .notes
+            .iter()
+            .chain(&findings.violations)
+            .try_for_each(output::line)?;
         output::line(format_args!("violations: {}", findings.violation_count))?;
     }
-    if findings.violation_count == 0 { Ok(()) } else { Err(Failure::silent(1)) }
+    if findings.violation_count == 0 {
+        Ok(())
+    } else {
+        Err(Failure::silent(1))
+    }
 }

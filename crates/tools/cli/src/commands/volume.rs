@@ -69,21 +69,42 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 announce_cost(client, None, *size_gib).await;
                 return volume
                     .options
-                    .create(client, &volume.name, &VolumeSpec { size_gib: *size_gib, attachment: None })
+                    .create(
+                        client,
+                        &volume.name,
+                        &VolumeSpec {
+                            size_gib: *size_gib,
+                            attachment: None,
+                        },
+                    )
                     .await;
             }
             Command::Grow(SizeArgs { volume, size_gib }) => {
                 announce_cost(client, None, *size_gib).await;
                 return volume
                     .options
-                    .update(client, &volume.name, |spec: &mut VolumeSpec| spec.size_gib = *size_gib)
+                    .update(client, &volume.name, |spec: &mut VolumeSpec| {
+                        spec.size_gib = *size_gib
+                    })
                     .await;
             }
-            Command::Attach { volume, machine, path } => {
-                (volume, Some(Attachment { machine: machine.clone(), path: path.clone() }))
-            }
+            Command::Attach {
+                volume,
+                machine,
+                path,
+            } => (
+                volume,
+                Some(Attachment {
+                    machine: machine.clone(),
+                    path: path.clone(),
+                }),
+            ),
             Command::Detach(volume) => (volume, None),
         };
-        options.update(client, name, |spec: &mut VolumeSpec| spec.attachment.clone_from(&attachment)).await
+        options
+            .update(client, name, |spec: &mut VolumeSpec| {
+                spec.attachment.clone_from(&attachment)
+            })
+            .await
     })
 }

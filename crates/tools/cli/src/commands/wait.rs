@@ -43,9 +43,15 @@ impl Goal {
         match text.split_once('=') {
             Some(("condition", condition)) => {
                 let (kind, status) = condition.split_once('=').unwrap_or((condition, "True"));
-                Ok(Self::Condition { kind: kind.to_owned(), status: status.to_owned() })
+                Ok(Self::Condition {
+                    kind: kind.to_owned(),
+                    status: status.to_owned(),
+                })
             }
-            Some((path, value)) => Ok(Self::Field { path: path.to_owned(), value: value.to_owned() }),
+            Some((path, value)) => Ok(Self::Field {
+                path: path.to_owned(),
+                value: value.to_owned(),
+            }),
             None if text == "delete" => Ok(Self::Deleted),
             None => Err("expected condition=TYPE[=STATUS], FIELD.PATH=VALUE or delete"),
         }
@@ -56,25 +62,47 @@ impl Goal {
         let (subject, actual, is_met) = match self {
             Self::Deleted => return Some(format!("{} still exists", name(resource))),
             Self::Condition { kind, status } => {
-                let mut conditions = resource["status"]["conditions"].as_array().into_iter().flatten();
-                let condition =
-                    conditions.find(|condition| text(&condition["type"]).eq_ignore_ascii_case(kind));
+                let mut conditions = resource["status"]["conditions"]
+                    .as_array()
+                    .into_iter()
+                    .flatten();
+                let condition = conditions
+                    .find(|condition| text(&condition["type"]).eq_ignore_ascii_case(kind));
                 let actual = condition.map(|condition| &condition["status"]);
-                (kind, actual, actual.is_some_and(|actual| text(actual).eq_ignore_ascii_case(status)))
+                (
+                    kind,
+                    actual,
+                    actual.is_some_and(|actual| text(actual).eq_ignore_ascii_case(status)),
+                )
             }
             Self::Field { path, value } => {
                 let actual = resource.pointer(&format!("/{}", path.replace('.', "/")));
-                (path, actual, actual.is_some_and(|actual| text(actual) == *value))
+                (
+                    path,
+                    actual,
+                    actual.is_some_and(|actual| text(actual) == *value),
+                )
             }
         };
         (!is_met).then(|| {
-            format!("{subject} of {} is {}", name(resource), actual.map_or("not set".to_owned(), text))
+            format!(
+                "{subject} of {} is {}",
+                name(resource),
+                actual.map_or("not set".to_owned(), text)
+            )
         })
     }
 }
 
 /// Runs the command.
-pub fn run(Args { selection, goal, timeout }: &Args, context: &Context) -> Result<(), Failure> {
+pub fn run(
+    Args {
+        selection,
+        goal,
+        timeout,
+    }: &Args,
+    context: &Context,
+) -> Result<(), Failure> {
     let (client, progress, started) = (context.client()?, Progress::new(), Instant::now());
     context.block_on(async {
         let kind = selection.kind(&client).await?;
@@ -95,7 +123,10 @@ pub fn run(Args { selection, goal, timeout }: &Args, context: &Context) -> Resul
                 return output::line("condition met");
             }
             if started.elapsed() >= *timeout {
-                return Err(Failure::failed(format!("timed out after {} s: {unmet}", timeout.as_secs())));
+                return Err(Failure::failed(format!(
+                    "timed out after {} s: {unmet}",
+                    timeout.as_secs()
+                )));
             }
             progress.update(unmet);
             tokio::time::sleep(POLL_INTERVAL).await;

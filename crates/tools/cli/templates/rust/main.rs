@@ -21,8 +21,11 @@ type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
     connect().await?.batch_execute(SCHEMA).await?;
-    let listener = TcpListener::bind((env::var("HOST")?, env::var("PORT")?.parse::<u16>()?)).await?;
-    let router = Router::new().route("/health", get(Json(json!({})))).fallback(get(handle).post(handle));
+    let listener =
+        TcpListener::bind((env::var("HOST")?, env::var("PORT")?.parse::<u16>()?)).await?;
+    let router = Router::new()
+        .route("/health", get(Json(json!({}))))
+        .fallback(get(handle).post(handle));
     Ok(axum::serve(listener, router).await?)
 }
 
@@ -33,7 +36,11 @@ async fn connect() -> Result<Client> {
 }
 
 async fn handle(method: Method, uri: Uri) -> (StatusCode, Json<Value>) {
-    let result = if method == Method::POST { add_visit().await } else { count_visits().await };
+    let result = if method == Method::POST {
+        add_visit().await
+    } else {
+        count_visits().await
+    };
     let (status, document) = match result {
         Ok(document) => (StatusCode::OK, document),
         Err(error) => {
@@ -46,12 +53,18 @@ async fn handle(method: Method, uri: Uri) -> (StatusCode, Json<Value>) {
 }
 
 async fn count_visits() -> Result<Value> {
-    let row = connect().await?.query_one("SELECT count(*) FROM visits", &[]).await?;
+    let row = connect()
+        .await?
+        .query_one("SELECT count(*) FROM visits", &[])
+        .await?;
     Ok(json!({"greeting": GREETING, "visits": row.try_get::<_, i64>(0)?}))
 }
 
 async fn add_visit() -> Result<Value> {
-    let row = connect().await?.query_one("INSERT INTO visits DEFAULT VALUES RETURNING id", &[]).await?;
+    let row = connect()
+        .await?
+        .query_one("INSERT INTO visits DEFAULT VALUES RETURNING id", &[])
+        .await?;
     Ok(json!({"visit": row.try_get::<_, i64>(0)?}))
 }
 

@@ -4,5 +4,8 @@ use crate::support::TestServer;
 
 #[tokio::test]
 async fn survives_unwritable_log() {
-    TestServer::with(None, "/dev/full").await.expect("get units", 0, "no units").await;
+    TestServer::with(None, "/dev/full")
+        .await
+        .expect("get units", 0, "no units")
+        .await;
 }

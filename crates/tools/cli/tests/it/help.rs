@@ -6,15 +6,23 @@ use dujiang_cli::cli;
 fn walk(command: &clap::Command, words: &[&str], visit: &mut impl FnMut(&clap::Command, &str)) {
     let words = [words, &[command.get_name()]].concat();
     visit(command, &words.join(" "));
-    for subcommand in command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
+    for subcommand in command
+        .get_subcommands()
+        .filter(|subcommand| !subcommand.is_hide_set())
+    {
         walk(subcommand, &words, visit);
     }
 }
 
 /// The example lines of a help text.
 fn examples(after_help: &str) -> impl Iterator<Item = &str> {
-    let lines = after_help.lines().skip_while(|line| !line.starts_with("Example")).skip(1);
-    lines.take_while(|line| line.starts_with("  ")).map(str::trim)
+    let lines = after_help
+        .lines()
+        .skip_while(|line| !line.starts_with("Example"))
+        .skip(1);
+    lines
+        .take_while(|line| line.starts_with("  "))
+        .map(str::trim)
 }
 
 #[test]
@@ -22,9 +30,15 @@ fn every_command_has_an_example() {
     let mut leaves = 0;
     walk(&cli::command(), &[], &mut |command, words| {
         leaves += usize::from(!command.has_subcommands());
-        let after_help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+        let after_help = command
+            .get_after_help()
+            .map(ToString::to_string)
+            .unwrap_or_default();
         let has_example = examples(&after_help).any(|example| example.contains(words));
-        assert!(has_example, "`{words} --help` shows no example of it: {after_help:?}");
+        assert!(
+            has_example,
+            "`{words} --help` shows no example of it: {after_help:?}"
+        );
     });
     assert!(leaves > 20, "only {leaves} commands were found");
 }
@@ -32,13 +46,19 @@ fn every_command_has_an_example() {
 #[test]
 fn examples_parse() {
     walk(&cli::command(), &[], &mut |command, _| {
-        let after_help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+        let after_help = command
+            .get_after_help()
+            .map(ToString::to_string)
+            .unwrap_or_default();
         // Strip trailing remarks (after several spaces), pipes and redirections.
         let invocation = examples(&after_help).filter(|example| example.starts_with("dujiang "));
         for example in invocation.filter(|example| !example.ends_with('\\')) {
-            let end = example.find(['|', '&', '<', '>', ';']).unwrap_or(example.len());
+            let end = example
+                .find(['|', '&', '<', '>', ';'])
+                .unwrap_or(example.len());
             let invocation = example[..end].split("   ").next().unwrap_or_default();
-            let words = shlex::split(invocation).unwrap_or_else(|| panic!("{example:?} has an open quote"));
+            let words =
+                shlex::split(invocation).unwrap_or_else(|| panic!("{example:?} has an open quote"));
             if let Err(error) = cli::command().try_get_matches_from(words) {
                 panic!("{example:?}: {error}");
             }
@@ -49,10 +69,17 @@ fn examples_parse() {
 #[test]
 fn groups_commands_and_hides_internal_ones() {
     let help = cli::command().render_help().to_string();
-    for expected in ["Local cluster:\n  up ", "Resources:\n  get ", "Other:\n  version "] {
+    for expected in [
+        "Local cluster:\n  up ",
+        "Resources:\n  get ",
+        "Other:\n  version ",
+    ] {
         assert!(help.contains(expected), "{help}");
     }
-    assert!(!help.contains("\n  agent ") && help.lines().all(|line| line.len() <= 100), "{help}");
+    assert!(
+        !help.contains("\n  agent ") && help.lines().all(|line| line.len() <= 100),
+        "{help}"
+    );
 }
 
 #[test]
@@ -63,19 +90,32 @@ fn cli_reference_is_current() {
             .to_owned(),
     ];
     walk(&cli::command(), &[], &mut |command, name| {
-        let mut command = command.clone().bin_name(name).term_width(100).disable_help_subcommand(true);
+        let mut command = command
+            .clone()
+            .bin_name(name)
+            .term_width(100)
+            .disable_help_subcommand(true);
         if let Some(about) = command.get_long_about().cloned() {
             command = command.about(about);
         }
         let help = command.disable_help_flag(true).render_help().to_string();
         let help: Vec<&str> = help.lines().map(str::trim_end).collect();
         let heading = "#".repeat(name.split(' ').count().max(2));
-        sections.push(format!("{heading} {name}\n\n```text\n{}\n```\n", help.join("\n")));
+        sections.push(format!(
+            "{heading} {name}\n\n```text\n{}\n```\n",
+            help.join("\n")
+        ));
     });
-    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/cli.md");
+    let file = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../../docs/reference/cli.md"
+    );
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(file, sections.join("\n")).unwrap();
     }
     let is_current = std::fs::read_to_string(file).is_ok_and(|text| text == sections.join("\n"));
-    assert!(is_current, "docs/reference/cli.md is outdated; run this test with UPDATE=1");
+    assert!(
+        is_current,
+        "docs/reference/cli.md is outdated; run this test with UPDATE=1"
+    );
 }

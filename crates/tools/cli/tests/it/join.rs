@@ -42,7 +42,11 @@ impl TestServer {
     /// Builds the command that joins with its own empty data directory.
     fn join(&self, data: &Path, token: &Path) -> Command {
         let mut command = dujiang();
-        command.arg("--data").arg(data).args(["join", "--no-start", "--control", &self.control]).arg(token);
+        command
+            .arg("--data")
+            .arg(data)
+            .args(["join", "--no-start", "--control", &self.control])
+            .arg(token);
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         command
     }
@@ -58,7 +62,11 @@ fn machine() -> tempfile::TempDir {
 async fn wait_for(file: &Path) {
     let start = Instant::now();
     while !file.exists() {
-        assert!(start.elapsed() < DEADLINE, "{} is not written", file.display());
+        assert!(
+            start.elapsed() < DEADLINE,
+            "{} is not written",
+            file.display()
+        );
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -67,13 +75,35 @@ async fn wait_for(file: &Path) {
 async fn join_token_admits_one_agent() {
     let server = TestServer::start().await;
     server.apply(&data_center("chengdu-1", 93, "dmz")).await;
-    server.expect("host add h1 --dc chengdu-1 --address 127.0.93.5", 0, "hosts/h1 created").await;
+    server
+        .expect(
+            "host add h1 --dc chengdu-1 --address 127.0.93.5",
+            0,
+            "hosts/h1 created",
+        )
+        .await;
     let token = server.dir.path().join("h1.token");
-    let create = ["token", "create", "--host", "h1", "--ttl", "10m", "--out", token.to_str().unwrap()];
+    let create = [
+        "token",
+        "create",
+        "--host",
+        "h1",
+        "--ttl",
+        "10m",
+        "--out",
+        token.to_str().unwrap(),
+    ];
     let created = server.as_operator(&create).await;
     assert!(created.status.success(), "{created:?}");
-    assert_eq!(server.as_operator(&create).await.status.code(), Some(2), "nothing is overwritten");
-    assert_eq!(std::fs::metadata(&token).unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(
+        server.as_operator(&create).await.status.code(),
+        Some(2),
+        "nothing is overwritten"
+    );
+    assert_eq!(
+        std::fs::metadata(&token).unwrap().permissions().mode() & 0o777,
+        0o600
+    );
 
     let host = machine();
     let joining = server.join(host.path(), &token).spawn().unwrap();
@@ -84,17 +114,38 @@ async fn join_token_admits_one_agent() {
     assert!(!host.path().join("secret").exists() && !host.path().join("ca").exists());
     let identity = host.path().join("dc/chengdu-1/identity/agent.pem");
     let name = Bundle::read(&identity).unwrap().name().unwrap().to_string();
-    assert_eq!(name, format!("spiffe://{PLATFORM}/dc/chengdu-1/host/h1/agent"));
+    assert_eq!(
+        name,
+        format!("spiffe://{PLATFORM}/dc/chengdu-1/host/h1/agent")
+    );
     // The agent uses its certificate to obtain those of its host's processes.
     wait_for(&identity.with_file_name("gateway.pem")).await;
     let tokens = server.tokens().await;
-    assert_eq!((&tokens[0]["created_by"], &tokens[0]["host"]), (&"zhang".into(), &"h1".into()));
+    assert_eq!(
+        (&tokens[0]["created_by"], &tokens[0]["host"]),
+        (&"zhang".into(), &"h1".into())
+    );
 
     // A used token is rejected, and neither a repeated join nor a restarted agent needs it.
-    let rejected = server.join(machine().path(), &token).output().await.unwrap();
+    let rejected = server
+        .join(machine().path(), &token)
+        .output()
+        .await
+        .unwrap();
     let output_text = String::from_utf8_lossy(&rejected.stderr).into_owned();
-    assert!(!rejected.status.success() && output_text.contains("works once"), "{output_text}");
-    assert!(server.join(host.path(), &token).output().await.unwrap().status.success());
+    assert!(
+        !rejected.status.success() && output_text.contains("works once"),
+        "{output_text}"
+    );
+    assert!(
+        server
+            .join(host.path(), &token)
+            .output()
+            .await
+            .unwrap()
+            .status
+            .success()
+    );
     drop(agent);
     std::fs::remove_file(identity.with_file_name("gateway.pem")).unwrap();
     let _agent = Agent::start(host.path());

@@ -19,7 +19,10 @@ impl TestServer {
     /// Runs a command as a remote user, with the given standard input.
     async fn run(&self, args: &[&str], input: &str) -> Output {
         let mut command = dujiang();
-        command.args(args).env("HOME", self.dir.path()).env_remove("XDG_CONFIG_HOME");
+        command
+            .args(args)
+            .env("HOME", self.dir.path())
+            .env_remove("XDG_CONFIG_HOME");
         command
             .env_remove("XDG_DATA_HOME")
             .stdin(Stdio::piped())
@@ -27,8 +30,18 @@ impl TestServer {
             .stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
         // The command may exit without reading its input.
-        drop(child.stdin.take().unwrap().write_all(input.as_bytes()).await);
-        tokio::time::timeout(DEADLINE, child.wait_with_output()).await.unwrap().unwrap()
+        drop(
+            child
+                .stdin
+                .take()
+                .unwrap()
+                .write_all(input.as_bytes())
+                .await,
+        );
+        tokio::time::timeout(DEADLINE, child.wait_with_output())
+            .await
+            .unwrap()
+            .unwrap()
     }
 
     fn file(&self) -> PathBuf {
@@ -39,12 +52,29 @@ impl TestServer {
     async fn set_password(&self, user: &str, old: &str) {
         let http = plain_http_client().build().unwrap();
         let session = format!("{}/v1/session", self.console);
-        let response =
-            http.post(&session).json(&json!({"user": user, "password": old})).send().await.unwrap();
-        let cookie = response.headers()[SET_COOKIE].to_str().unwrap().split(';').next().unwrap().to_owned();
+        let response = http
+            .post(&session)
+            .json(&json!({"user": user, "password": old}))
+            .send()
+            .await
+            .unwrap();
+        let cookie = response.headers()[SET_COOKIE]
+            .to_str()
+            .unwrap()
+            .split(';')
+            .next()
+            .unwrap()
+            .to_owned();
         let csrf = response.json::<Session>().await.unwrap().csrf;
-        let change = http.post(format!("{session}/password")).json(&json!({"old": old, "new": PASSWORD}));
-        let changed = change.header(COOKIE, cookie).header("x-csrf-token", csrf).send().await.unwrap();
+        let change = http
+            .post(format!("{session}/password"))
+            .json(&json!({"old": old, "new": PASSWORD}));
+        let changed = change
+            .header(COOKIE, cookie)
+            .header("x-csrf-token", csrf)
+            .send()
+            .await
+            .unwrap();
         assert!(changed.status().is_success());
     }
 }
@@ -52,7 +82,9 @@ impl TestServer {
 #[tokio::test]
 async fn login_authenticates_commands_until_logout() {
     let server = TestServer::start().await;
-    let created = server.as_operator(&["user", "create", "li", "--role", "auditor", "-o", "json"]).await;
+    let created = server
+        .as_operator(&["user", "create", "li", "--role", "auditor", "-o", "json"])
+        .await;
     let li: User = serde_json::from_slice(&created.stdout).unwrap();
     let first = li.one_time_password.unwrap();
     let login = ["login", &server.console, "--user", "li"];
@@ -60,25 +92,49 @@ async fn login_authenticates_commands_until_logout() {
     assert_eq!(early.status.code(), Some(3), "{}", printed(&early));
     server.set_password("li", &first).await;
 
-    let exposed = server.run(&["login", "http://192.0.2.1:7080", "--user", "li"], "").await;
-    assert!(printed(&exposed).contains("would be sent unencrypted"), "{}", printed(&exposed));
+    let exposed = server
+        .run(&["login", "http://192.0.2.1:7080", "--user", "li"], "")
+        .await;
+    assert!(
+        printed(&exposed).contains("would be sent unencrypted"),
+        "{}",
+        printed(&exposed)
+    );
     let wrong = server.run(&login, "a guess\n").await;
     assert_eq!(wrong.status.code(), Some(1), "{}", printed(&wrong));
     let done = server.run(&login, &format!("{PASSWORD}\n")).await;
-    assert!(done.status.success() && printed(&done).contains("signed in as li"), "{}", printed(&done));
-    assert_eq!(std::fs::metadata(server.file()).unwrap().permissions().mode() & 0o777, 0o600);
+    assert!(
+        done.status.success() && printed(&done).contains("signed in as li"),
+        "{}",
+        printed(&done)
+    );
+    assert_eq!(
+        std::fs::metadata(server.file())
+            .unwrap()
+            .permissions()
+            .mode()
+            & 0o777,
+        0o600
+    );
     let text = std::fs::read_to_string(server.file()).unwrap();
     assert!(!text.contains(PASSWORD) && text.contains("djt_"));
 
     let status = server.run(&["status", "-o", "json"], "").await;
     assert!(status.status.success(), "{}", printed(&status));
-    let audit = server.run(&["audit", "export", "--format", "cef"], "").await;
+    let audit = server
+        .run(&["audit", "export", "--format", "cef"], "")
+        .await;
     let lines = String::from_utf8(audit.stdout).unwrap();
     assert!(
-        lines.lines().all(|line| line.contains(" dujiang - ") && line.contains("CEF:0|Dujiang|")),
+        lines
+            .lines()
+            .all(|line| line.contains(" dujiang - ") && line.contains("CEF:0|Dujiang|")),
         "{lines}"
     );
-    assert!(lines.contains("suser=li") && lines.contains("outcome=failure"), "{lines}");
+    assert!(
+        lines.contains("suser=li") && lines.contains("outcome=failure"),
+        "{lines}"
+    );
     let rejected = server.run(&["user", "disable", "li"], "").await;
     assert!(
         printed(&rejected).contains("users.write is not permitted for auditor"),
@@ -107,7 +163,9 @@ async fn login_authenticates_commands_until_logout() {
 async fn verifies_audit_export_offline() {
     let server = TestServer::start().await;
     for name in ["li", "wang", "zhao"] {
-        let created = server.as_operator(&["user", "create", name, "--role", "member"]).await;
+        let created = server
+            .as_operator(&["user", "create", name, "--role", "member"])
+            .await;
         assert!(created.status.success(), "{}", printed(&created));
     }
     let file = server.dir.path().join("audit.jsonl");
@@ -122,13 +180,20 @@ async fn verifies_audit_export_offline() {
         "{}",
         printed(&intact)
     );
-    assert_eq!(printed(&intact), online, "the file's last digest is the platform's");
+    assert_eq!(
+        printed(&intact),
+        online,
+        "the file's last digest is the platform's"
+    );
 
     let text = std::fs::read_to_string(&file).unwrap();
     let lines: Vec<&str> = text.lines().collect();
     for (forged, expected) in [
         (text.replace("wang", "xu"), "entry 2 was changed"),
-        (format!("{}\n{}\n", lines[0], lines[2]), "entry 3 follows entry 1"),
+        (
+            format!("{}\n{}\n", lines[0], lines[2]),
+            "entry 3 follows entry 1",
+        ),
         (text.replace("\"seq\"", "\"number\""), "line 1 of"),
     ] {
         std::fs::write(&file, forged).unwrap();
@@ -147,40 +212,109 @@ async fn login_verifies_console_certificate() {
         std::fs::write(&file, authority.ca().certificate()).unwrap();
         file.display().to_string()
     };
-    let (right, wrong) = (authority("bank.pem", &ca), authority("other.pem", &TestCa::new("bank")));
-    let created = server.as_operator(&["user", "create", "li", "--role", "auditor", "-o", "json"]).await;
+    let (right, wrong) = (
+        authority("bank.pem", &ca),
+        authority("other.pem", &TestCa::new("bank")),
+    );
+    let created = server
+        .as_operator(&["user", "create", "li", "--role", "auditor", "-o", "json"])
+        .await;
     let li: User = serde_json::from_slice(&created.stdout).unwrap();
     let password = format!("{}\n", li.one_time_password.unwrap());
 
     let login = ["login", &server.console, "--user", "li"];
     let without_ca = server.run(&login, &password).await;
-    assert!(printed(&without_ca).contains("--ca-file"), "{}", printed(&without_ca));
-    let untrusted = server.run(&[&login[..], &["--ca-file", &wrong]].concat(), &password).await;
-    assert!(printed(&untrusted).contains("invalid peer certificate"), "{}", printed(&untrusted));
-    let trusted = server.run(&[&login[..], &["--ca-file", &right]].concat(), &password).await;
-    assert!(printed(&trusted).contains("li has a one-time password"), "{}", printed(&trusted));
+    assert!(
+        printed(&without_ca).contains("--ca-file"),
+        "{}",
+        printed(&without_ca)
+    );
+    let untrusted = server
+        .run(&[&login[..], &["--ca-file", &wrong]].concat(), &password)
+        .await;
+    assert!(
+        printed(&untrusted).contains("invalid peer certificate"),
+        "{}",
+        printed(&untrusted)
+    );
+    let trusted = server
+        .run(&[&login[..], &["--ca-file", &right]].concat(), &password)
+        .await;
+    assert!(
+        printed(&trusted).contains("li has a one-time password"),
+        "{}",
+        printed(&trusted)
+    );
 
     // Later commands use the same CA.
-    let created = server.as_operator(&["user", "create", "deploy", "--service", "--role", "operator"]).await;
+    let created = server
+        .as_operator(&[
+            "user",
+            "create",
+            "deploy",
+            "--service",
+            "--role",
+            "operator",
+        ])
+        .await;
     assert!(created.status.success(), "{}", printed(&created));
-    let token = server.as_operator(&["user", "token", "create", "deploy", "--for", "a test"]).await;
-    let login = ["login", &server.console, "--ca-file", &right, "--with-token"];
-    let done = server.run(&login, &String::from_utf8(token.stdout).unwrap()).await;
-    assert!(done.status.success() && printed(&done).contains("signed in as deploy"), "{}", printed(&done));
+    let token = server
+        .as_operator(&["user", "token", "create", "deploy", "--for", "a test"])
+        .await;
+    let login = [
+        "login",
+        &server.console,
+        "--ca-file",
+        &right,
+        "--with-token",
+    ];
+    let done = server
+        .run(&login, &String::from_utf8(token.stdout).unwrap())
+        .await;
+    assert!(
+        done.status.success() && printed(&done).contains("signed in as deploy"),
+        "{}",
+        printed(&done)
+    );
     assert!(server.run(&["get", "units"], "").await.status.success());
 }
 
 #[tokio::test]
 async fn service_account_logs_in_with_token() {
     let server = TestServer::start().await;
-    let created = server.as_operator(&["user", "create", "deploy", "--service", "--role", "operator"]).await;
+    let created = server
+        .as_operator(&[
+            "user",
+            "create",
+            "deploy",
+            "--service",
+            "--role",
+            "operator",
+        ])
+        .await;
     assert!(created.status.success(), "{}", printed(&created));
-    let token =
-        server.as_operator(&["user", "token", "create", "deploy", "--ttl", "90d", "--for", "a test"]).await;
+    let token = server
+        .as_operator(&[
+            "user", "token", "create", "deploy", "--ttl", "90d", "--for", "a test",
+        ])
+        .await;
     let token = String::from_utf8(token.stdout).unwrap();
-    let done = server.run(&["login", &server.console, "--with-token"], &token).await;
-    assert!(done.status.success() && printed(&done).contains("signed in as deploy"), "{}", printed(&done));
+    let done = server
+        .run(&["login", &server.console, "--with-token"], &token)
+        .await;
+    assert!(
+        done.status.success() && printed(&done).contains("signed in as deploy"),
+        "{}",
+        printed(&done)
+    );
     assert!(server.run(&["get", "units"], "").await.status.success());
-    let listed = printed(&server.as_operator(&["user", "token", "list", "deploy"]).await);
-    assert!(listed.contains("a test") && listed.contains("zhang"), "{listed}");
+    let listed = printed(
+        &server
+            .as_operator(&["user", "token", "list", "deploy"])
+            .await,
+    );
+    assert!(
+        listed.contains("a test") && listed.contains("zhang"),
+        "{listed}"
+    );
 }

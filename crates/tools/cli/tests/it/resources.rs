@@ -14,46 +14,97 @@ async fn applies_diffs_and_describes_manifest() {
     let server = TestServer::start().await;
     fs::write(server.path("m.yaml"), EXAMPLE).unwrap();
     server.expect("api-resources", 0, "DataCenter").await;
-    server.expect("get widgets", 2, "the kinds are datacenters").await;
-    server.expect("apply -f m.yaml --dry-run", 0, "units/unit-3 created (dry run)").await;
-    server.expect("diff -f m.yaml", 1, "units/unit-3 (new)").await;
+    server
+        .expect("get widgets", 2, "the kinds are datacenters")
+        .await;
+    server
+        .expect(
+            "apply -f m.yaml --dry-run",
+            0,
+            "units/unit-3 created (dry run)",
+        )
+        .await;
+    server
+        .expect("diff -f m.yaml", 1, "units/unit-3 (new)")
+        .await;
     server.expect("get dc", 0, "no datacenters found").await;
-    server.expect("apply -f m.yaml", 0, "units/unit-3 created").await;
-    server.expect("apply -f m.yaml", 0, "applications/bank unchanged").await;
+    server
+        .expect("apply -f m.yaml", 0, "units/unit-3 created")
+        .await;
+    server
+        .expect("apply -f m.yaml", 0, "applications/bank unchanged")
+        .await;
     assert_eq!(server.expect("diff -f m.yaml", 0, "").await, "");
     server.expect("get units", 0, "10923-16383").await;
-    server.expect("describe unit unit-1", 0, "chengdu-1, chengdu-2, guiyang-1").await;
-    server.expect("wait units --for spec.application=bank", 0, "condition met").await;
     server
-        .expect("wait unit unit-1 --for status.home=x --timeout 0", 1, "status.home of unit-1 is chengdu-1")
+        .expect("describe unit unit-1", 0, "chengdu-1, chengdu-2, guiyang-1")
+        .await;
+    server
+        .expect("wait units --for spec.application=bank", 0, "condition met")
+        .await;
+    server
+        .expect(
+            "wait unit unit-1 --for status.home=x --timeout 0",
+            1,
+            "status.home of unit-1 is chengdu-1",
+        )
         .await;
 
-    let exported = server.expect("get app bank -o yaml", 0, "kind: Application").await;
-    fs::write(server.path("app.yaml"), exported.replace("instances: 1", "instances: 2")).unwrap();
+    let exported = server
+        .expect("get app bank -o yaml", 0, "kind: Application")
+        .await;
+    fs::write(
+        server.path("app.yaml"),
+        exported.replace("instances: 1", "instances: 2"),
+    )
+    .unwrap();
     let diff = server.expect("diff -f app.yaml", 1, "").await;
-    assert_eq!(diff, "applications/bank\n- spec.instances: 1\n+ spec.instances: 2\n");
-    server.expect("apply -f app.yaml", 0, "applications/bank configured").await;
+    assert_eq!(
+        diff,
+        "applications/bank\n- spec.instances: 1\n+ spec.instances: 2\n"
+    );
+    server
+        .expect("apply -f app.yaml", 0, "applications/bank configured")
+        .await;
     server.expect("apply -f app.yaml", 3, "revision").await;
 }
 
 #[tokio::test]
 async fn invalid_batch_writes_nothing() {
     let server = TestServer::start().await;
-    fs::write(server.path("dcs.yaml"), data_center("a", 1, "dmz") + &data_center("b", 1, "dmz")).unwrap();
-    server.expect("apply -f dcs.yaml", 2, "datacenters/b: spec.network").await;
+    fs::write(
+        server.path("dcs.yaml"),
+        data_center("a", 1, "dmz") + &data_center("b", 1, "dmz"),
+    )
+    .unwrap();
+    server
+        .expect("apply -f dcs.yaml", 2, "datacenters/b: spec.network")
+        .await;
     server.expect("get dc -o json", 0, "[]").await;
 }
 
 #[tokio::test]
 async fn watches_and_deletes_by_selector() {
     let server = TestServer::start().await;
-    server.apply(&(data_center("a", 1, "dmz") + &data_center("b", 2, "internal"))).await;
-    let mut watch =
-        server.command(&["get", "dc", "-l", "zone=dmz", "--watch"]).stdout(Stdio::piped()).spawn().unwrap();
+    server
+        .apply(&(data_center("a", 1, "dmz") + &data_center("b", 2, "internal")))
+        .await;
+    let mut watch = server
+        .command(&["get", "dc", "-l", "zone=dmz", "--watch"])
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
     let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
     let mut next = async || {
-        let line = timeout(DEADLINE, lines.next_line()).await.unwrap().unwrap().unwrap();
-        line.split_whitespace().take(2).collect::<Vec<_>>().join(" ")
+        let line = timeout(DEADLINE, lines.next_line())
+            .await
+            .unwrap()
+            .unwrap()
+            .unwrap();
+        line.split_whitespace()
+            .take(2)
+            .collect::<Vec<_>>()
+            .join(" ")
     };
     assert_eq!([next().await, next().await], ["EVENT NAME", "added a"]);
     server.apply(&data_center("a", 3, "dmz")).await;
@@ -61,11 +112,24 @@ async fn watches_and_deletes_by_selector() {
 
     server.expect("delete dc", 2, "required").await;
     server.expect("delete dc -l zone=dmz", 3, "--yes").await;
-    server.expect("delete dc -l zone=dmz --dry-run", 0, "datacenters/a deleted (dry run)").await;
-    server.expect("wait dc a --for delete --timeout 0", 1, "a still exists").await;
-    assert_eq!(server.expect("delete dc -l zone=dmz --yes", 0, "").await, "datacenters/a deleted\n");
+    server
+        .expect(
+            "delete dc -l zone=dmz --dry-run",
+            0,
+            "datacenters/a deleted (dry run)",
+        )
+        .await;
+    server
+        .expect("wait dc a --for delete --timeout 0", 1, "a still exists")
+        .await;
+    assert_eq!(
+        server.expect("delete dc -l zone=dmz --yes", 0, "").await,
+        "datacenters/a deleted\n"
+    );
     assert_eq!(next().await, "deleted a");
-    server.expect("wait dc a --for delete", 0, "condition met").await;
+    server
+        .expect("wait dc a --for delete", 0, "condition met")
+        .await;
     server.expect("get dc b", 0, "127.0.2.0/24").await;
 }
 
@@ -74,22 +138,42 @@ async fn starts_and_controls_any_workflow() {
     let server = TestServer::start().await;
     server.apply(EXAMPLE).await;
     server.expect("operation types", 0, "allow-failover").await;
-    server.expect("operation start teleport", 2, "teleport").await;
-    server.expect("operation start undrain dc=chengdu-1 --dry-run", 0, "would be accepted").await;
+    server
+        .expect("operation start teleport", 2, "teleport")
+        .await;
+    server
+        .expect(
+            "operation start undrain dc=chengdu-1 --dry-run",
+            0,
+            "would be accepted",
+        )
+        .await;
     server.expect("get operations -o json", 0, "[]").await;
-    server.expect("operation start undrain dc=chengdu-1 -o json", 0, "\"state\": \"succeeded\"").await;
+    server
+        .expect(
+            "operation start undrain dc=chengdu-1 -o json",
+            0,
+            "\"state\": \"succeeded\"",
+        )
+        .await;
 
     // No supervisor executes the drill, so it stays pending.
-    let start =
-        "operation start drill kind=datacenters object=chengdu-1 seconds=30 rate=60 --no-wait -o json";
+    let start = "operation start drill kind=datacenters object=chengdu-1 seconds=30 rate=60 --no-wait -o json";
     let drill: Value = server.expect(start, 0, "").await.parse().unwrap();
     let name = drill["metadata"]["name"].as_str().unwrap();
-    for (action, code, expected) in
-        [("pause", 0, "paused"), ("resume", 0, "resumed"), ("cancel", 0, "cancelled"), ("watch", 1, "failed")]
-    {
-        server.expect(&format!("operation {action} {name}"), code, expected).await;
+    for (action, code, expected) in [
+        ("pause", 0, "paused"),
+        ("resume", 0, "resumed"),
+        ("cancel", 0, "cancelled"),
+        ("watch", 1, "failed"),
+    ] {
+        server
+            .expect(&format!("operation {action} {name}"), code, expected)
+            .await;
     }
-    server.expect(&format!("describe operation {name}"), 0, "resumed").await;
+    server
+        .expect(&format!("describe operation {name}"), 0, "resumed")
+        .await;
 }
 
 #[tokio::test]
@@ -97,11 +181,20 @@ async fn status_fits_100_columns() {
     let server = TestServer::start().await;
     let longest_name = |name: &str| format!("{name:x<63}");
     server
-        .apply(&EXAMPLE.replace("chengdu-1", &longest_name("dc")).replace("unit-1", &longest_name("unit")))
+        .apply(
+            &EXAMPLE
+                .replace("chengdu-1", &longest_name("dc"))
+                .replace("unit-1", &longest_name("unit")),
+        )
         .await;
-    server.expect("wait unit unit-3 --for status.epoch=1", 0, "").await;
+    server
+        .expect("wait unit unit-3 --for status.epoch=1", 0, "")
+        .await;
     for command in ["status", "status -o wide"] {
         let text = server.expect(command, 0, "unitxxx").await;
-        assert!(text.lines().all(|line| line.chars().count() <= 100), "{text}");
+        assert!(
+            text.lines().all(|line| line.chars().count() <= 100),
+            "{text}"
+        );
     }
 }

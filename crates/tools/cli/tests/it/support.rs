@@ -28,7 +28,9 @@ pub(crate) fn dujiang() -> Command {
 
 /// Standard output followed by standard error.
 pub(crate) fn printed(output: &Output) -> String {
-    [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes).into_owned()).concat()
+    [&output.stdout, &output.stderr]
+        .map(|bytes| String::from_utf8_lossy(bytes).into_owned())
+        .concat()
 }
 
 pub(crate) struct TestServer {
@@ -47,31 +49,79 @@ impl TestServer {
     pub(crate) async fn with(console_ca: Option<&TestCa>, log: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path();
-        CaDirectory::of(data).prepare(&PLATFORM.parse().unwrap(), IssuancePolicy::default()).unwrap();
+        CaDirectory::of(data)
+            .prepare(&PLATFORM.parse().unwrap(), IssuancePolicy::default())
+            .unwrap();
         fs::write(data.join("secret"), SECRET).unwrap();
-        let create = ["operator", "create", "zhang", "--out", "zhang.pem", "--data", "."];
-        assert!(dujiang().args(create).current_dir(data).status().await.unwrap().success());
+        let create = [
+            "operator",
+            "create",
+            "zhang",
+            "--out",
+            "zhang.pem",
+            "--data",
+            ".",
+        ];
+        assert!(
+            dujiang()
+                .args(create)
+                .current_dir(data)
+                .status()
+                .await
+                .unwrap()
+                .success()
+        );
 
         let (control, console) = (free_address().to_string(), free_address().to_string());
         let mut command = dujiang();
-        command.args(["control", "--listen", &control, "--console", &console, "--data"]).arg(data);
+        command
+            .args([
+                "control",
+                "--listen",
+                &control,
+                "--console",
+                &console,
+                "--data",
+            ])
+            .arg(data);
         if let Some(ca) = console_ca {
             fs::write(data.join("console.pem"), ca.bundle("control").to_pem()).unwrap();
-            command.arg("--console-certificate").arg(data.join("console.pem"));
+            command
+                .arg("--console-certificate")
+                .arg(data.join("console.pem"));
         }
         let process = command
             .env("DUJIANG_LOG", "debug")
             .stderr(File::create(data.join(log)).unwrap())
             .spawn()
             .unwrap();
-        let console = format!("{}://{console}", if console_ca.is_some() { "https" } else { "http" });
-        let mut server = Self { process, dir, control: format!("https://{control}"), console };
+        let console = format!(
+            "{}://{console}",
+            if console_ca.is_some() {
+                "https"
+            } else {
+                "http"
+            }
+        );
+        let mut server = Self {
+            process,
+            dir,
+            control: format!("https://{control}"),
+            console,
+        };
         let deadline = Instant::now() + DEADLINE;
         while !printed(&server.as_operator(&["status", "-o", "json"]).await)
             .contains("\"leader\": \"control\"")
         {
-            assert_eq!(server.process.try_wait().unwrap(), None, "the control server exited");
-            assert!(Instant::now() < deadline, "the control server does not respond");
+            assert_eq!(
+                server.process.try_wait().unwrap(),
+                None,
+                "the control server exited"
+            );
+            assert!(
+                Instant::now() < deadline,
+                "the control server does not respond"
+            );
             sleep(Duration::from_millis(50)).await;
         }
         server
@@ -84,13 +134,23 @@ impl TestServer {
     /// A command with an operator certificate, run in the server's directory.
     pub(crate) fn command(&self, args: &[&str]) -> Command {
         let mut command = dujiang();
-        command.args(args).args(["--control", &self.control, "--identity", "zhang.pem", "--data", "."]);
+        command.args(args).args([
+            "--control",
+            &self.control,
+            "--identity",
+            "zhang.pem",
+            "--data",
+            ".",
+        ]);
         command.current_dir(self.dir.path());
         command
     }
 
     pub(crate) async fn as_operator(&self, args: &[&str]) -> Output {
-        timeout(DEADLINE, self.command(args).output()).await.unwrap().unwrap()
+        timeout(DEADLINE, self.command(args).output())
+            .await
+            .unwrap()
+            .unwrap()
     }
 
     /// Runs a command line, asserts its exit code and that its output contains `expected`, and returns the output.

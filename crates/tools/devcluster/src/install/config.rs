@@ -50,10 +50,21 @@ impl HostConfig {
         let mut nearest_first = Vec::from_iter(&members);
         nearest_first.sort_by_key(|(dc, _)| **dc != spec.dc);
         let url = |(_, address): (_, &IpAddr)| {
-            format!("https://{}", SocketAddr::new(*address, HostSpec::PORT_CONTROL))
+            format!(
+                "https://{}",
+                SocketAddr::new(*address, HostSpec::PORT_CONTROL)
+            )
         };
         let control = nearest_first.into_iter().map(url).collect();
-        Self { platform, name, spec, control, members, initial_members: None, console_certificate: None }
+        Self {
+            platform,
+            name,
+            spec,
+            control,
+            members,
+            initial_members: None,
+            console_certificate: None,
+        }
     }
 
     /// Reads the configuration; `None` unless `init` or `join` has written it.
@@ -82,12 +93,20 @@ impl HostConfig {
     /// Checks that this machine has the host's address and, for a control host, etcd.
     pub(super) fn check_machine(&self) -> Result<(), Failure> {
         TcpListener::bind(self.spec.socket(0)).map_err(|error| {
-            Failure::because(format!("this machine cannot listen on {}", self.spec.address), &error)
-                .hint(format!("run this on {}, or configure that address here", self.name))
+            Failure::because(
+                format!("this machine cannot listen on {}", self.spec.address),
+                &error,
+            )
+            .hint(format!(
+                "run this on {}, or configure that address here",
+                self.name
+            ))
         })?;
         if self.spec.control && !Path::new(ETCD).exists() {
-            return Err(Failure::failed(format!("etcd is not installed: {ETCD} does not exist"))
-                .hint("install it with `apt-get install etcd-server etcd-client`"));
+            return Err(
+                Failure::failed(format!("etcd is not installed: {ETCD} does not exist"))
+                    .hint("install it with `apt-get install etcd-server etcd-client`"),
+            );
         }
         Ok(())
     }
@@ -108,20 +127,30 @@ impl Service {
         if self == Self::External || data == Path::new(SERVICE_DATA) {
             return Ok(());
         }
-        Err(Failure::usage(format!("the systemd unit uses {SERVICE_DATA}, not {}", data.display()))
-            .hint("run this as root without --data, or pass --no-start and run `dujiang agent` yourself"))
+        Err(Failure::usage(format!(
+            "the systemd unit uses {SERVICE_DATA}, not {}",
+            data.display()
+        ))
+        .hint(
+            "run this as root without --data, or pass --no-start and run `dujiang agent` yourself",
+        ))
     }
 
     pub(super) fn start(self) -> Result<(), Failure> {
         if self == Self::External {
             return Ok(());
         }
-        let hint = "install the dujiang package, or pass --no-start and run `dujiang agent` yourself";
-        let output = Command::new("systemctl").args(["enable", "--now", "dujiang.service"]).output();
-        let output = output.map_err(|error| Failure::because("cannot run systemctl", &error).hint(hint))?;
+        let hint =
+            "install the dujiang package, or pass --no-start and run `dujiang agent` yourself";
+        let output = Command::new("systemctl")
+            .args(["enable", "--now", "dujiang.service"])
+            .output();
+        let output =
+            output.map_err(|error| Failure::because("cannot run systemctl", &error).hint(hint))?;
         let reason = String::from_utf8_lossy(&output.stderr);
-        let failed =
-            || Failure::failed(format!("cannot start dujiang.service: {}", reason.trim())).hint(hint);
+        let failed = || {
+            Failure::failed(format!("cannot start dujiang.service: {}", reason.trim())).hint(hint)
+        };
         output.status.success().then_some(()).ok_or_else(failed)
     }
 }
@@ -129,17 +158,29 @@ impl Service {
 /// Runs the agent of an installed host until `shutdown` or the host's removal.
 pub async fn run_agent(data: &Path, shutdown: impl Future<Output = ()>) -> Result<(), Failure> {
     let not_installed = || {
-        Failure::usage(format!("{} does not belong to an installed host", data.display()))
-            .hint("run `dujiang init` or `dujiang join` first")
+        Failure::usage(format!(
+            "{} does not belong to an installed host",
+            data.display()
+        ))
+        .hint("run `dujiang init` or `dujiang join` first")
     };
-    let data = DataDir::open(data)
-        .map_err(|failure| if failure.is_unreachable() { not_installed() } else { failure })?;
+    let data = DataDir::open(data).map_err(|failure| {
+        if failure.is_unreachable() {
+            not_installed()
+        } else {
+            failure
+        }
+    })?;
     let config = HostConfig::find(&data)?.ok_or_else(not_installed)?;
     let _lock = data
         .lock()?
         .map_err(|pid| Failure::failed(format!("the agent is already running (process {pid})")))?;
     // A control host needs no other server to renew its certificates, so the platform starts after any outage.
-    let issuer = config.spec.control.then(|| Issuer::open(&data)).transpose()?;
+    let issuer = config
+        .spec
+        .control
+        .then(|| Issuer::open(&data))
+        .transpose()?;
     if let Some(issuer) = &issuer {
         issuer.renew_host(&data, &config.name, &config.spec)?;
     }
@@ -149,7 +190,8 @@ pub async fn run_agent(data: &Path, shutdown: impl Future<Output = ()>) -> Resul
         data.path().to_owned(),
         config.identity(&data)?,
     );
-    let mut options = options.map_err(|e| Failure::because("cannot locate the current executable", &e))?;
+    let mut options =
+        options.map_err(|e| Failure::because("cannot locate the current executable", &e))?;
     if config.spec.control {
         (options.members, options.initial_members) = (config.members, config.initial_members);
         options.console_certificate = config.console_certificate;
@@ -179,10 +221,18 @@ pub async fn run_agent(data: &Path, shutdown: impl Future<Output = ()>) -> Resul
 /// Reads the files that every control host needs, by path within the data directory.
 pub fn control_files(data: &Path) -> Result<BTreeMap<String, Secret>, Failure> {
     let single = ["secret", "evidence/key.pem", OIDC_FILE, ACCESS_FILE].map(|file| data.join(file));
-    let paths = children(&data.join("ca")).chain(children(&data.join("evidence/public"))).chain(single);
+    let paths = children(&data.join("ca"))
+        .chain(children(&data.join("evidence/public")))
+        .chain(single);
     let read = |path: PathBuf| {
         let text = std::fs::read_to_string(&path).map_err(Failure::file("read", &path))?;
-        Ok((path.strip_prefix(data).unwrap_or(&path).display().to_string(), Secret(text)))
+        Ok((
+            path.strip_prefix(data)
+                .unwrap_or(&path)
+                .display()
+                .to_string(),
+            Secret(text),
+        ))
     };
     paths.filter(|path| path.is_file()).map(read).collect()
 }

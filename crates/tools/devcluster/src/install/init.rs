@@ -29,13 +29,23 @@ pub async fn init(
     control_hosts.retain(|_, host| host.control);
     let Some(spec) = control_hosts.get(name) else {
         let hint = match join(control_hosts.keys()) {
-            names if names.is_empty() => "list the servers under `hosts`; see examples/hosts.yaml".to_owned(),
+            names if names.is_empty() => {
+                "list the servers under `hosts`; see examples/hosts.yaml".to_owned()
+            }
             names => format!("choose one of {names}"),
         };
-        return Err(Failure::usage(format!("{name} is not a control host of {}", file.display())).hint(hint));
+        return Err(Failure::usage(format!(
+            "{name} is not a control host of {}",
+            file.display()
+        ))
+        .hint(hint));
     };
-    let mut config =
-        HostConfig::new(manifest.platform.clone(), name.clone(), spec.clone(), manifest.members());
+    let mut config = HostConfig::new(
+        manifest.platform.clone(),
+        name.clone(),
+        spec.clone(),
+        manifest.members(),
+    );
     config.initial_members = Some([(spec.dc.clone(), spec.address)].into());
     config.console_certificate.clone_from(&manifest.console_tls);
     service.check(path)?;
@@ -50,8 +60,11 @@ pub async fn init(
         None => !data.join(MANIFEST_FILE).exists(),
     };
     if !is_ours {
-        return Err(Failure::usage(format!("{} belongs to another host or platform", path.display()))
-            .hint("select an empty directory with --data DIR"));
+        return Err(Failure::usage(format!(
+            "{} belongs to another host or platform",
+            path.display()
+        ))
+        .hint("select an empty directory with --data DIR"));
     }
     let data = DataDir::prepare(path)?;
     preflight::check_postgres(&data.join("dc"))?;
@@ -62,11 +75,17 @@ pub async fn init(
     service.start()?;
 
     let client = Client::new(&config.control[..1], &issuer.supervisor_identity()?)?;
-    let elected =
-        readiness::wait(&client, readiness::SERVING_TIMEOUT, |it| reporter.progress(it), readiness::leader);
+    let elected = readiness::wait(
+        &client,
+        readiness::SERVING_TIMEOUT,
+        |it| reporter.progress(it),
+        readiness::leader,
+    );
     elected.await.map_err(|reason| {
-        Failure::failed(format!("the control plane did not start: {reason}"))
-            .hint(format!("see `journalctl -u dujiang` and {}", data.join("dc/*/log").display()))
+        Failure::failed(format!("the control plane did not start: {reason}")).hint(format!(
+            "see `journalctl -u dujiang` and {}",
+            data.join("dc/*/log").display()
+        ))
     })?;
     reporter.progress("applying the manifest");
     let manifest = merge::apply(&client, &manifest, &data, |line| reporter.note(line)).await?;

@@ -35,17 +35,26 @@ pub async fn join(
         |old| (&old.platform, Some(&old.name)) == (token.name().platform(), token.name().host()),
     );
     if !is_ours {
-        return Err(Failure::usage(format!("{} belongs to another host or platform", path.display()))
-            .hint("select an empty directory with --data DIR"));
+        return Err(Failure::usage(format!(
+            "{} belongs to another host or platform",
+            path.display()
+        ))
+        .hint("select an empty directory with --data DIR"));
     }
-    let is_valid =
-        |config: &&HostConfig| config.identity(&data).is_ok_and(|it| it.not_after() > SystemTime::now());
+    let is_valid = |config: &&HostConfig| {
+        config
+            .identity(&data)
+            .is_ok_and(|it| it.not_after() > SystemTime::now())
+    };
     let mut config = if let Some(config) = old.as_ref().filter(is_valid) {
         config.clone()
     } else {
         reporter.progress("redeeming the token");
         let initial_members = old.and_then(|old| old.initial_members);
-        HostConfig { initial_members, ..redeem(token, control, &data).await? }
+        HostConfig {
+            initial_members,
+            ..redeem(token, control, &data).await?
+        }
     };
     config.console_certificate = console_certificate.or(config.console_certificate);
     config.save(&data)?;
@@ -54,7 +63,10 @@ pub async fn join(
     let mut cluster = None;
     if config.spec.control {
         Issuer::open(&data)?.renew_host(&data, &config.name, &config.spec)?;
-        let others = cluster.insert(Cluster::new(&config, &config.identity_file(&data, Role::Store))?);
+        let others = cluster.insert(Cluster::new(
+            &config,
+            &config.identity_file(&data, Role::Store),
+        )?);
         if config.initial_members.is_none() {
             reporter.progress("adding the etcd member");
             config.initial_members = Some(others.add_learner().await?);
@@ -72,26 +84,43 @@ pub async fn join(
         readiness::SERVING_TIMEOUT,
         |it| reporter.progress(it),
         |status| {
-            let is_reporting = status.hosts.get(&config.name).is_some_and(|host| host.reporting);
+            let is_reporting = status
+                .hosts
+                .get(&config.name)
+                .is_some_and(|host| host.reporting);
             (!is_reporting).then(|| format!("the first report of {}", config.name))
         },
     );
     reported.await.map_err(|reason| {
-        Failure::failed(format!("the agent is not reporting: {reason}")).hint("see `journalctl -u dujiang`")
+        Failure::failed(format!("the agent is not reporting: {reason}"))
+            .hint("see `journalctl -u dujiang`")
     })?;
     Ok(config)
 }
 
 /// Exchanges the token for the host's credentials, and writes them.
-async fn redeem(token: &JoinToken, control: &[String], data: &DataDir) -> Result<HostConfig, Failure> {
-    let name = token.name().host().ok_or_else(|| Failure::usage("the token names no host"))?.clone();
+async fn redeem(
+    token: &JoinToken,
+    control: &[String],
+    data: &DataDir,
+) -> Result<HostConfig, Failure> {
+    let name = token
+        .name()
+        .host()
+        .ok_or_else(|| Failure::usage("the token names no host"))?
+        .clone();
     let reply = dujiang_agent::join(token, control, data.path()).await;
     let reply = reply.map_err(|error| Failure::because("cannot join the platform", &error))?;
     let ca = ca_file(data.path());
     files::write_durably(&ca, token.ca_certificate().as_bytes(), files::MODE_PUBLIC)
         .map_err(Failure::file("write", &ca))?;
     write_control_files(data, &reply.files)?;
-    let mut config = HostConfig::new(token.name().platform().clone(), name, reply.host, reply.members);
+    let mut config = HostConfig::new(
+        token.name().platform().clone(),
+        name,
+        reply.host,
+        reply.members,
+    );
     // A single control server runs on no host.
     if config.control.is_empty() {
         config.control = control.to_vec();
@@ -101,7 +130,10 @@ async fn redeem(token: &JoinToken, control: &[String], data: &DataDir) -> Result
 
 fn write_control_files(data: &DataDir, contents: &BTreeMap<String, Secret>) -> Result<(), Failure> {
     for (name, Secret(text)) in contents {
-        if !Path::new(name).components().all(|part| matches!(part, Component::Normal(_))) {
+        if !Path::new(name)
+            .components()
+            .all(|part| matches!(part, Component::Normal(_)))
+        {
             return Err(Failure::failed(format!(
                 "the server sent a file outside the data directory: {name}"
             )));

@@ -49,7 +49,10 @@ pub(super) struct Cluster {
 
 impl Cluster {
     pub(super) fn new(config: &HostConfig, identity: &Path) -> Result<Self, Failure> {
-        let others = config.members.iter().filter(|(dc, _)| **dc != config.spec.dc);
+        let others = config
+            .members
+            .iter()
+            .filter(|(dc, _)| **dc != config.spec.dc);
         let urls = others.map(|(_, address)| client_url(*address));
         Ok(Self {
             dc: config.spec.dc.clone(),
@@ -65,17 +68,31 @@ impl Cluster {
             let mut members = BTreeMap::from([(self.dc.clone(), self.address)]);
             for member in self.list().await? {
                 let [url] = &member.peer_urls;
-                let address = url.trim_start_matches("https://").parse::<SocketAddr>().ok().map(|it| it.ip());
+                let address = url
+                    .trim_start_matches("https://")
+                    .parse::<SocketAddr>()
+                    .ok()
+                    .map(|it| it.ip());
                 if member.name.as_ref() == Some(&self.dc) || address == Some(self.address) {
-                    self.member(&["remove", &format!("{:x}", member.id)]).await?;
+                    self.member(&["remove", &format!("{:x}", member.id)])
+                        .await?;
                     continue;
                 }
-                let joining =
-                    || Failure::failed(format!("the member at {url} is joining; finish that join first"));
+                let joining = || {
+                    Failure::failed(format!(
+                        "the member at {url} is joining; finish that join first"
+                    ))
+                };
                 members.extend([member.name.zip(address).ok_or_else(joining)?]);
             }
-            self.member(&["add", self.dc.as_str(), "--learner", "--peer-urls", &peer_url(self.address)])
-                .await?;
+            self.member(&[
+                "add",
+                self.dc.as_str(),
+                "--learner",
+                "--peer-urls",
+                &peer_url(self.address),
+            ])
+            .await?;
             Ok(members)
         })
         .await
@@ -84,12 +101,20 @@ impl Cluster {
     /// Makes this host a voting member, unless it is one.
     pub(super) async fn promote(&self) -> Result<(), Failure> {
         retry(async || {
-            let own =
-                self.list().await?.into_iter().find(|member| member.peer_urls == [peer_url(self.address)]);
+            let own = self
+                .list()
+                .await?
+                .into_iter()
+                .find(|member| member.peer_urls == [peer_url(self.address)]);
             match own.ok_or_else(|| Failure::failed("this host is not an etcd member"))? {
-                Member { id, is_learner: true, .. } => {
-                    self.member(&["promote", &format!("{id:x}")]).await.map(drop)
-                }
+                Member {
+                    id,
+                    is_learner: true,
+                    ..
+                } => self
+                    .member(&["promote", &format!("{id:x}")])
+                    .await
+                    .map(drop),
                 Member { .. } => Ok(()),
             }
         })
@@ -97,8 +122,11 @@ impl Cluster {
     }
 
     async fn list(&self) -> Result<Vec<Member>, Failure> {
-        let list = serde_json::from_slice::<MemberList>(&self.member(&["list", "-w", "json"]).await?);
-        Ok(list.map_err(|error| Failure::because("cannot decode the etcd member list", &error))?.members)
+        let list =
+            serde_json::from_slice::<MemberList>(&self.member(&["list", "-w", "json"]).await?);
+        Ok(list
+            .map_err(|error| Failure::because("cannot decode the etcd member list", &error))?
+            .members)
     }
 
     async fn member(&self, args: &[&str]) -> Result<Vec<u8>, Failure> {

@@ -40,7 +40,10 @@ pub(super) struct Checker {
 
 impl Checker {
     pub(super) fn add(&mut self, field: impl Into<String>, message: impl Into<String>) {
-        self.errors.push(FieldError { field: field.into(), message: message.into() });
+        self.errors.push(FieldError {
+            field: field.into(),
+            message: message.into(),
+        });
     }
 
     /// Records where `key` is defined. Reports a duplicate and returns false for it.
@@ -48,7 +51,10 @@ impl Checker {
         let Some(first) = self.paths.get(&key) else {
             return self.paths.insert(key, path.to_owned()).is_none();
         };
-        self.add(format!("{path}.name"), format!("{key} is already defined at {first}; choose another name"));
+        self.add(
+            format!("{path}.name"),
+            format!("{key} is already defined at {first}; choose another name"),
+        );
         false
     }
 
@@ -78,19 +84,34 @@ impl Checker {
     }
 
     /// Runs the remaining checks and returns all errors.
-    pub(super) fn run(mut self, file: &ManifestFile, manifest: &Manifest, checks: Checks) -> Vec<FieldError> {
+    pub(super) fn run(
+        mut self,
+        file: &ManifestFile,
+        manifest: &Manifest,
+        checks: Checks,
+    ) -> Vec<FieldError> {
         self.check_control_plane(file, manifest);
         self.check_networks(file, manifest);
         self.check_hosts(manifest);
         self.check_slot_coverage(manifest);
-        for error in manifest.oidc.iter().flat_map(dujiang_api::config::OidcConfig::validate) {
+        for error in manifest
+            .oidc
+            .iter()
+            .flat_map(dujiang_api::config::OidcConfig::validate)
+        {
             self.add(format!("auth.oidc.{}", error.field), error.message);
         }
-        for (name, _) in manifest.applications.iter().filter(|(_, app)| file.production && app.auth.is_none())
+        for (name, _) in manifest
+            .applications
+            .iter()
+            .filter(|(_, app)| file.production && app.auth.is_none())
         {
             let message = "is required in production, where the platform issues no access tokens; \
                            set the `issuer`, `audience` and `ca_file` of an OIDC provider";
-            self.add(self.field::<ApplicationSpec>(name.as_str(), "auth"), message);
+            self.add(
+                self.field::<ApplicationSpec>(name.as_str(), "auth"),
+                message,
+            );
         }
         if checks != Checks::Portable {
             self.check_host_files(manifest, checks);
@@ -99,8 +120,15 @@ impl Checker {
     }
 
     fn check_control_plane(&mut self, file: &ManifestFile, manifest: &Manifest) {
-        let count: usize = file.regions.iter().map(|region| region.data_centers.len()).sum();
-        if manifest.control == ControlPlane::Replicated && file.witness.is_none() && count < MEMBERS_MIN {
+        let count: usize = file
+            .regions
+            .iter()
+            .map(|region| region.data_centers.len())
+            .sum();
+        if manifest.control == ControlPlane::Replicated
+            && file.witness.is_none()
+            && count < MEMBERS_MIN
+        {
             let remedy = "add data centers or a `witness`, or use redb";
             self.add(
                 "control.store",
@@ -109,41 +137,72 @@ impl Checker {
         }
         if let Some(ip) = file.control.listen.as_ref().map(SocketAddr::ip) {
             if !ip.is_loopback() && !file.allow_non_loopback {
-                self.add("control.listen", format!("{ip} is not a loopback address; {LOOPBACK_REMEDY}"));
+                self.add(
+                    "control.listen",
+                    format!("{ip} is not a loopback address; {LOOPBACK_REMEDY}"),
+                );
             } else if ip.is_unspecified() {
-                self.add("control.listen", format!("agents cannot connect to {ip}; use this host's address"));
+                self.add(
+                    "control.listen",
+                    format!("agents cannot connect to {ip}; use this host's address"),
+                );
             }
         }
         let console_ip = file.console.listen.as_ref().map(SocketAddr::ip);
         if let Some(ip) = console_ip.filter(|ip| file.console.tls.is_none() && !ip.is_loopback()) {
             let remedy = "set `console.tls`, so that passwords are encrypted";
-            self.add("console.listen", format!("{ip} is not a loopback address; {remedy}"));
+            self.add(
+                "console.listen",
+                format!("{ip} is not a loopback address; {remedy}"),
+            );
         }
         let listeners = manifest.listeners();
-        for (field, address) in
-            [("control.listen", file.control.listen), ("console.listen", manifest.console)]
-        {
+        for (field, address) in [
+            ("control.listen", file.control.listen),
+            ("console.listen", manifest.console),
+        ] {
             let Some(address) = address else { continue };
             if address.port() == 0 {
                 self.add(field, "port 0 is not allowed; choose a fixed port");
-            } else if let Some((_, other)) = listeners.iter().filter(|(other, _)| *other == address).nth(1) {
-                self.add(field, format!("{address} is also used by {other}; choose another port"));
+            } else if let Some((_, other)) = listeners
+                .iter()
+                .filter(|(other, _)| *other == address)
+                .nth(1)
+            {
+                self.add(
+                    field,
+                    format!("{address} is also used by {other}; choose another port"),
+                );
             }
         }
     }
 
     fn check_networks(&mut self, file: &ManifestFile, manifest: &Manifest) {
         let mut networks: Vec<(String, Network)> = (manifest.data_centers.iter())
-            .map(|(dc, spec)| (self.field::<DataCenterSpec>(dc.as_str(), "network"), spec.network))
+            .map(|(dc, spec)| {
+                (
+                    self.field::<DataCenterSpec>(dc.as_str(), "network"),
+                    spec.network,
+                )
+            })
             .collect();
         if let Some(witness) = &file.witness {
             networks.push(("witness.network".to_owned(), witness.network));
             if file.regions.len() != 2 {
-                self.add("witness", format!("applies to 2 regions, not {}; remove it", file.regions.len()));
+                self.add(
+                    "witness",
+                    format!(
+                        "applies to 2 regions, not {}; remove it",
+                        file.regions.len()
+                    ),
+                );
             }
             for (dc, spec) in &manifest.data_centers {
                 if *dc == witness.name {
-                    self.add("witness.name", format!("{dc} is a data center; choose another name"));
+                    self.add(
+                        "witness.name",
+                        format!("{dc} is a data center; choose another name"),
+                    );
                 }
                 if spec.network.overlaps(witness.network) {
                     self.add(
@@ -155,7 +214,10 @@ impl Checker {
         }
         for (field, network) in networks {
             if !network.is_loopback() && !file.allow_non_loopback {
-                self.add(field, format!("{network} is not a loopback network; {LOOPBACK_REMEDY}"));
+                self.add(
+                    field,
+                    format!("{network} is not a loopback network; {LOOPBACK_REMEDY}"),
+                );
             }
         }
     }
@@ -177,7 +239,11 @@ impl Checker {
                 format!("set `control: true` on {MEMBERS_MIN} hosts in different data centers"),
             );
         }
-        for dc in manifest.data_centers.keys().filter(|dc| hosts.clone().all(|host| host.dc != **dc)) {
+        for dc in manifest
+            .data_centers
+            .keys()
+            .filter(|dc| hosts.clone().all(|host| host.dc != **dc))
+        {
             self.add("hosts", format!("{dc} has no host; add one"));
         }
     }
@@ -185,13 +251,24 @@ impl Checker {
     /// The units of an application must cover all slots. The API cannot require this of a single write.
     fn check_slot_coverage(&mut self, manifest: &Manifest) {
         let is_defined = |app| manifest.applications.contains_key(app);
-        if self.has_skipped_entries || !manifest.units.values().all(|unit| is_defined(&unit.application)) {
+        if self.has_skipped_entries
+            || !manifest
+                .units
+                .values()
+                .all(|unit| is_defined(&unit.application))
+        {
             return; // Any gap would only be a consequence of an error that is already reported.
         }
         let mut ranges_by_app = BTreeMap::<_, Vec<_>>::new();
         for unit in manifest.units.values() {
-            let ranges = unit.slots.iter().map(|range| (range.first.get(), range.last.get()));
-            ranges_by_app.entry(&unit.application).or_default().extend(ranges);
+            let ranges = unit
+                .slots
+                .iter()
+                .map(|range| (range.first.get(), range.last.get()));
+            ranges_by_app
+                .entry(&unit.application)
+                .or_default()
+                .extend(ranges);
         }
         for (app, mut ranges) in ranges_by_app {
             ranges.sort_unstable();
@@ -210,16 +287,29 @@ impl Checker {
     }
 
     fn check_host_files(&mut self, manifest: &Manifest, checks: Checks) {
-        for (name, app) in manifest.applications.iter().filter(|(_, app)| !is_executable(&app.command)) {
+        for (name, app) in manifest
+            .applications
+            .iter()
+            .filter(|(_, app)| !is_executable(&app.command))
+        {
             let remedy = "use an absolute path, or a name in PATH or next to the dujiang binary";
             let message = format!("executable `{}` was not found; {remedy}", app.command);
-            self.add(self.field::<ApplicationSpec>(name.as_str(), "command"), message);
+            self.add(
+                self.field::<ApplicationSpec>(name.as_str(), "command"),
+                message,
+            );
         }
         for (dc, spec) in &manifest.data_centers {
-            for error in
-                spec.gateway.certificates.iter().filter_map(|file| read_certificate(file.as_ref()).err())
+            for error in spec
+                .gateway
+                .certificates
+                .iter()
+                .filter_map(|file| read_certificate(file.as_ref()).err())
             {
-                self.add(self.field::<DataCenterSpec>(dc.as_str(), "gateway.certificates"), error);
+                self.add(
+                    self.field::<DataCenterSpec>(dc.as_str(), "gateway.certificates"),
+                    error,
+                );
             }
         }
         // Control servers deny every request while their policies are invalid.
@@ -232,16 +322,27 @@ impl Checker {
             let expiry = read_certificate(file)?.not_after();
             if checks == Checks::Strict && expiry < SystemTime::now() {
                 let expiry = Timestamp::try_from(expiry).unwrap_or_default();
-                return Err(format!("the certificate expired on {expiry}; replace {}", file.display()));
+                return Err(format!(
+                    "the certificate expired on {expiry}; replace {}",
+                    file.display()
+                ));
             }
             Ok(())
         });
     }
 
-    fn check_file(&mut self, field: &str, file: Option<&Path>, check: impl Fn(&Path) -> Result<(), String>) {
+    fn check_file(
+        &mut self,
+        field: &str,
+        file: Option<&Path>,
+        check: impl Fn(&Path) -> Result<(), String>,
+    ) {
         let Some(file) = file else { return };
         if file.is_relative() {
-            self.add(field, format!("{} must be an absolute path", file.display()));
+            self.add(
+                field,
+                format!("{} must be an absolute path", file.display()),
+            );
         } else if let Err(message) = check(file) {
             self.add(field, message);
         }

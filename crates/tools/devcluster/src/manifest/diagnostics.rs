@@ -37,34 +37,67 @@ pub struct InvalidManifest {
 impl InvalidManifest {
     /// Locates each error at its field or, if the field is absent, at its closest ancestor.
     pub(super) fn new(file: &Path, source: &str, errors: Vec<FieldError>) -> Self {
-        let positions = Positions::of_documents(source).into_iter().next().unwrap_or_default();
-        let locate =
-            |FieldError { field, message }| diagnostic(source, positions.range(&field), field, message);
+        let positions = Positions::of_documents(source)
+            .into_iter()
+            .next()
+            .unwrap_or_default();
+        let locate = |FieldError { field, message }| {
+            diagnostic(source, positions.range(&field), field, message)
+        };
         let mut errors: Vec<_> = errors.into_iter().map(locate).collect();
         errors.sort();
         errors.dedup();
-        Self { file: file.to_owned(), source: source.to_owned(), errors }
+        Self {
+            file: file.to_owned(),
+            source: source.to_owned(),
+            errors,
+        }
     }
 
     /// A single I/O or syntax error at a character offset.
     pub(super) fn at(file: &Path, source: &str, offset: u64, message: String) -> Self {
-        let character = source.char_indices().nth(usize::try_from(offset).unwrap_or(usize::MAX));
+        let character = source
+            .char_indices()
+            .nth(usize::try_from(offset).unwrap_or(usize::MAX));
         let start = character.map_or(source.len(), |(start, _)| start);
         let errors = vec![diagnostic(source, start..start, String::new(), message)];
-        Self { file: file.to_owned(), source: source.to_owned(), errors }
+        Self {
+            file: file.to_owned(),
+            source: source.to_owned(),
+            errors,
+        }
     }
 }
 
 impl From<InvalidManifest> for Failure {
-    fn from(InvalidManifest { file, source, errors }: InvalidManifest) -> Self {
+    fn from(
+        InvalidManifest {
+            file,
+            source,
+            errors,
+        }: InvalidManifest,
+    ) -> Self {
         let file = file.display().to_string();
         let plural = if errors.len() == 1 { "" } else { "s" };
         let mut sections = vec![format!("{} error{plural} in {file}", errors.len())];
-        for Diagnostic { field, message, bytes: (start, end), .. } in errors {
-            let title = if field.is_empty() { message } else { format!("{field}: {message}") };
-            let snippet =
-                Snippet::source(&source).path(&file).annotation(AnnotationKind::Primary.span(start..end));
-            sections.push(Renderer::plain().render(&[Level::ERROR.primary_title(title).element(snippet)]));
+        for Diagnostic {
+            field,
+            message,
+            bytes: (start, end),
+            ..
+        } in errors
+        {
+            let title = if field.is_empty() {
+                message
+            } else {
+                format!("{field}: {message}")
+            };
+            let snippet = Snippet::source(&source)
+                .path(&file)
+                .annotation(AnnotationKind::Primary.span(start..end));
+            sections.push(
+                Renderer::plain().render(&[Level::ERROR.primary_title(title).element(snippet)]),
+            );
         }
         Self::usage(sections.join("\n\n"))
     }
@@ -73,5 +106,11 @@ impl From<InvalidManifest> for Failure {
 fn diagnostic(source: &str, span: Range<usize>, field: String, message: String) -> Diagnostic {
     let lines = source.get(..span.start).unwrap_or_default().rsplit('\n');
     let column = lines.clone().next().unwrap_or_default().chars().count() + 1;
-    Diagnostic { line: lines.count(), column, field, message, bytes: (span.start, span.end) }
+    Diagnostic {
+        line: lines.count(),
+        column,
+        field,
+        message,
+        bytes: (span.start, span.end),
+    }
 }

@@ -35,8 +35,8 @@ impl Manifest {
     /// Reads and validates a manifest of at most 1 MiB.
     pub fn read(file: &Path, checks: Checks) -> Result<Self, InvalidManifest> {
         let mut source = String::new();
-        let read =
-            std::fs::File::open(file).and_then(|file| file.take(BYTES_MAX + 1).read_to_string(&mut source));
+        let read = std::fs::File::open(file)
+            .and_then(|file| file.take(BYTES_MAX + 1).read_to_string(&mut source));
         let message = match read {
             Ok(length) if length as u64 <= BYTES_MAX => return Self::parse(file, &source, checks),
             Ok(_) => format!("the file is larger than {BYTES_MAX} bytes"),
@@ -49,11 +49,14 @@ impl Manifest {
     pub fn parse(file: &Path, source: &str, checks: Checks) -> Result<Self, InvalidManifest> {
         let source = source.trim_start_matches('\u{feff}');
         let options = serde_saphyr::options! { strict_booleans: true, with_snippet: false };
-        let root: Value = serde_saphyr::from_str_with_options(source, options).map_err(|error| {
-            let offset = error.location().map_or(0, |location| location.span().offset());
-            let message = error.render_with_formatter(&serde_saphyr::UserMessageFormatter);
-            InvalidManifest::at(file, source, offset, format!("invalid YAML: {message}"))
-        })?;
+        let root: Value =
+            serde_saphyr::from_str_with_options(source, options).map_err(|error| {
+                let offset = error
+                    .location()
+                    .map_or(0, |location| location.span().offset());
+                let message = error.render_with_formatter(&serde_saphyr::UserMessageFormatter);
+                InvalidManifest::at(file, source, offset, format!("invalid YAML: {message}"))
+            })?;
         load(&root, source, checks).map_err(|errors| InvalidManifest::new(file, source, errors))
     }
 }
@@ -64,14 +67,24 @@ fn load(root: &Value, source: &str, checks: Checks) -> Result<Manifest, Vec<Fiel
         (Some(StoreKind::Etcd), _) => ControlPlane::Replicated,
         (_, Some(address)) => ControlPlane::Single(address),
         (_, None) => {
-            let message = "is required unless `store` is etcd; for example 127.0.1.1:7000".to_owned();
-            return Err(vec![FieldError { field: "control.listen".to_owned(), message }]);
+            let message =
+                "is required unless `store` is etcd; for example 127.0.1.1:7000".to_owned();
+            return Err(vec![FieldError {
+                field: "control.listen".to_owned(),
+                message,
+            }]);
         }
     };
     // By default the console shares the API's host, unless that would expose plain HTTP.
-    let console_host = file.control.listen.filter(|api| file.console.tls.is_some() || api.ip().is_loopback());
+    let console_host = file
+        .control
+        .listen
+        .filter(|api| file.console.tls.is_some() || api.ip().is_loopback());
     let default_console = console_host.map(|api| SocketAddr::new(api.ip(), HostSpec::PORT_CONSOLE));
-    let lifetime_s = file.identities.as_ref().map(|identities| identities.lifetime.0);
+    let lifetime_s = file
+        .identities
+        .as_ref()
+        .map(|identities| identities.lifetime.0);
     let unit_defaults = json!({"failover": file.production.then_some(FailoverPolicy::Strict)});
 
     let mut loader = Loader::default();
@@ -82,15 +95,20 @@ fn load(root: &Value, source: &str, checks: Checks) -> Result<Manifest, Vec<Fiel
         control,
         console: file.console.listen.or(default_console),
         console_tls: file.console.tls.clone(),
-        evidence: file.evidence.as_ref().map(|evidence| evidence.signature_algorithm).unwrap_or_default(),
+        evidence: file
+            .evidence
+            .as_ref()
+            .map(|evidence| evidence.signature_algorithm)
+            .unwrap_or_default(),
         oidc: file.auth.as_ref().map(|auth| auth.oidc.clone()),
         access: AccessSpec {
             policies: file.access.as_ref().map(|access| access.policies.clone()),
             production: file.production,
             approve_moves: file.approve_moves,
         },
-        identities: lifetime_s
-            .map_or_else(IssuancePolicy::default, |lifetime_s| IssuancePolicy { lifetime_s }),
+        identities: lifetime_s.map_or_else(IssuancePolicy::default, |lifetime_s| IssuancePolicy {
+            lifetime_s,
+        }),
         data_centers: loader.data_centers(&file),
         declared_hosts: if file.hosts.is_empty() {
             BTreeMap::new()
@@ -108,7 +126,11 @@ fn load(root: &Value, source: &str, checks: Checks) -> Result<Manifest, Vec<Fiel
     };
     manifest.member_names = manifest.all_member_names();
     let errors = loader.checker.run(&file, &manifest, checks);
-    if errors.is_empty() { Ok(manifest) } else { Err(errors) }
+    if errors.is_empty() {
+        Ok(manifest)
+    } else {
+        Err(errors)
+    }
 }
 
 /// Converts manifest entries into specs and API documents.
@@ -124,17 +146,34 @@ impl Loader {
     fn data_centers(&mut self, file: &ManifestFile) -> BTreeMap<DcId, DataCenterSpec> {
         let mut specs = BTreeMap::new();
         for (index, region) in file.regions.iter().enumerate() {
-            self.checker.define(format!("regions/{}", region.name), &format!("regions[{index}]"));
-            let (path, mut entries) = (format!("regions[{index}].data_centers"), region.data_centers.clone());
+            self.checker.define(
+                format!("regions/{}", region.name),
+                &format!("regions[{index}]"),
+            );
+            let (path, mut entries) = (
+                format!("regions[{index}].data_centers"),
+                region.data_centers.clone(),
+            );
             for (index, entry) in entries.iter_mut().enumerate() {
-                if entry.insert("region".to_owned(), json!(region.name)).is_some() {
-                    self.checker
-                        .add(format!("{path}[{index}].region"), "is set by the enclosing region; remove it");
+                if entry
+                    .insert("region".to_owned(), json!(region.name))
+                    .is_some()
+                {
+                    self.checker.add(
+                        format!("{path}[{index}].region"),
+                        "is set by the enclosing region; remove it",
+                    );
                 }
-                let Some(launcher) = entry.remove("launcher") else { continue };
-                let launcher =
-                    self.decode(&format!("{path}[{index}].launcher"), &stringify_numbers(launcher));
-                let name = entry.get("name").and_then(|name| name.as_str()?.parse().ok());
+                let Some(launcher) = entry.remove("launcher") else {
+                    continue;
+                };
+                let launcher = self.decode(
+                    &format!("{path}[{index}].launcher"),
+                    &stringify_numbers(launcher),
+                );
+                let name = entry
+                    .get("name")
+                    .and_then(|name| name.as_str()?.parse().ok());
                 self.launchers.extend(name.zip(launcher));
             }
             specs.append(&mut self.list(
@@ -143,8 +182,11 @@ impl Loader {
                 &json!({"telemetry": file.telemetry, "timing": file.timing}),
             ));
         }
-        self.launchers
-            .extend(file.witness.iter().map(|witness| (witness.name.clone(), witness.launcher.clone())));
+        self.launchers.extend(
+            file.witness
+                .iter()
+                .map(|witness| (witness.name.clone(), witness.launcher.clone())),
+        );
         self.launchers.retain(|_, launcher| !launcher.is_empty());
         specs
     }
@@ -160,9 +202,16 @@ impl Loader {
         }
         let registry = kinds::registry();
         let load = |(index, entry)| {
-            let document =
-                self.entry(registry.find(K::KIND)?, &format!("{path}[{index}]"), entry, defaults)?;
-            Some((decode("", &json!(document.name())).ok()?, document.typed::<K>().ok()?.spec))
+            let document = self.entry(
+                registry.find(K::KIND)?,
+                &format!("{path}[{index}]"),
+                entry,
+                defaults,
+            )?;
+            Some((
+                decode("", &json!(document.name())).ok()?,
+                document.typed::<K>().ok()?.spec,
+            ))
         };
         let specs: BTreeMap<I, K> = entries.iter().enumerate().filter_map(load).collect();
         self.checker.has_skipped_entries |= specs.len() < entries.len();
@@ -173,33 +222,59 @@ impl Loader {
     fn resources(&mut self, entries: &[Entry], repositories: bool) -> Vec<Document> {
         let (registry, built_in) = (kinds::registry(), dujiang_api::kinds::registry());
         let allowed = registry.iter().filter(|DynKind { info, .. }| {
-            info.kind == BackupRepositorySpec::KIND || (info.writable && built_in.get(&info.plural).is_none())
+            info.kind == BackupRepositorySpec::KIND
+                || (info.writable && built_in.get(&info.plural).is_none())
         });
         let is_selected = |(_, entry): &(usize, &Entry)| {
-            entry.get("kind").is_some_and(|kind| kind == BackupRepositorySpec::KIND) == repositories
+            entry
+                .get("kind")
+                .is_some_and(|kind| kind == BackupRepositorySpec::KIND)
+                == repositories
         };
         let load = |(index, entry): (usize, &Entry)| {
             let (path, mut entry) = (format!("resources[{index}]"), entry.clone());
             let word = entry.remove("kind").unwrap_or_default();
             let Some(kind) = allowed.clone().find(|kind| word == kind.info.kind) else {
                 let names = join(allowed.clone().map(|kind| &kind.info.kind));
-                self.checker.add(format!("{path}.kind"), format!("must be one of {names}"));
+                self.checker
+                    .add(format!("{path}.kind"), format!("must be one of {names}"));
                 return None;
             };
             self.entry(kind, &path, &entry, &Value::Null)
         };
-        entries.iter().enumerate().filter(is_selected).filter_map(load).collect()
+        entries
+            .iter()
+            .enumerate()
+            .filter(is_selected)
+            .filter_map(load)
+            .collect()
     }
 
     /// Admits one entry. Returns `None` if it is a duplicate or cannot be decoded.
-    fn entry(&mut self, kind: &DynKind, path: &str, entry: &Entry, defaults: &Value) -> Option<Document> {
+    fn entry(
+        &mut self,
+        kind: &DynKind,
+        path: &str,
+        entry: &Entry,
+        defaults: &Value,
+    ) -> Option<Document> {
         let mut spec = defaults.as_object().cloned().unwrap_or_default();
         spec.retain(|_, value| !value.is_null());
         for (field, value) in entry.clone() {
             let is_text = matches!(field.as_str(), "args" | "env" | "slots");
-            spec.insert(field, if is_text { stringify_numbers(value) } else { value });
+            spec.insert(
+                field,
+                if is_text {
+                    stringify_numbers(value)
+                } else {
+                    value
+                },
+            );
         }
-        let name: String = self.decode(&format!("{path}.name"), &spec.remove("name").unwrap_or_default())?;
+        let name: String = self.decode(
+            &format!("{path}.name"),
+            &spec.remove("name").unwrap_or_default(),
+        )?;
         check_name(&name)
             .map_err(|error| self.checker.add(format!("{path}.name"), error.to_string()))
             .ok()?;
@@ -211,22 +286,38 @@ impl Loader {
             let field = field.split_once('.').map_or("", |(_, field)| field);
             let head = field.split(['.', '[']).next().unwrap_or_default();
             let inherited = !entry.contains_key(head) && defaults.get(head).is_some();
-            let field = if inherited { field.to_owned() } else { format!("{path}.{field}") };
-            FieldError { field: field.trim_end_matches('.').to_owned(), message }
+            let field = if inherited {
+                field.to_owned()
+            } else {
+                format!("{path}.{field}")
+            };
+            FieldError {
+                field: field.trim_end_matches('.').to_owned(),
+                message,
+            }
         };
         let metadata = json!({"name": name});
-        let document =
-            json!({"apiVersion": API_VERSION, "kind": kind.info.kind, "metadata": metadata, "spec": spec});
-        let errors = kinds::registry().apply(&mut self.admitted, &document, Timestamp::now()).err();
-        self.checker.errors.extend(errors.into_iter().flatten().map(relocate));
-        let admitted =
-            self.admitted.document(&kind.info.kind, &name).filter(|it| !it.spec.is_null())?.clone();
-        self.checker.check_discarded(path, &document["spec"], &admitted.spec);
+        let document = json!({"apiVersion": API_VERSION, "kind": kind.info.kind, "metadata": metadata, "spec": spec});
+        let errors = kinds::registry()
+            .apply(&mut self.admitted, &document, Timestamp::now())
+            .err();
+        self.checker
+            .errors
+            .extend(errors.into_iter().flatten().map(relocate));
+        let admitted = self
+            .admitted
+            .document(&kind.info.kind, &name)
+            .filter(|it| !it.spec.is_null())?
+            .clone();
+        self.checker
+            .check_discarded(path, &document["spec"], &admitted.spec);
         self.documents.push(document);
         Some(admitted)
     }
 
     fn decode<T: DeserializeOwned>(&mut self, path: &str, value: &Value) -> Option<T> {
-        decode(path, value).map_err(|error| self.checker.errors.push(error)).ok()
+        decode(path, value)
+            .map_err(|error| self.checker.errors.push(error))
+            .ok()
     }
 }

@@ -81,7 +81,12 @@ pub enum ControlPlane {
 
 /// The one host that `up` simulates for a data center, at the first address of its network.
 pub(crate) fn simulated_host(dc: &DcId, network: Network, control: bool) -> HostSpec {
-    HostSpec { dc: dc.clone(), address: network.host(1), control, capacity: HostCapacity::default() }
+    HostSpec {
+        dc: dc.clone(),
+        address: network.host(1),
+        control,
+        capacity: HostCapacity::default(),
+    }
 }
 
 impl Manifest {
@@ -101,7 +106,10 @@ impl Manifest {
     /// The base URL of each host's gateway.
     pub fn gateway_urls(&self) -> BTreeMap<HostId, String> {
         let url = |(name, host): (_, HostSpec)| {
-            Some((name, host.gateway_url(&self.data_centers.get(&host.dc)?.gateway)))
+            Some((
+                name,
+                host.gateway_url(&self.data_centers.get(&host.dc)?.gateway),
+            ))
         };
         self.hosts().into_iter().filter_map(url).collect()
     }
@@ -113,7 +121,9 @@ impl Manifest {
         }
         let mut dcs: Vec<_> = self.control_hosts().collect();
         dcs.sort_by_key(|host| Some(&host.dc) != preferred);
-        dcs.into_iter().map(|host| format!("https://{}", host.control_address())).collect()
+        dcs.into_iter()
+            .map(|host| format!("https://{}", host.control_address()))
+            .collect()
     }
 
     /// URLs of the console. With TLS, they use the certificate's host names other than wildcards.
@@ -121,44 +131,74 @@ impl Manifest {
         let tls = self.console_tls.is_some();
         let addresses: Vec<SocketAddr> = match self.control {
             ControlPlane::Single(_) => self.console.into_iter().collect(),
-            ControlPlane::Replicated => {
-                self.control_hosts().filter_map(|host| HostSpec::console_address(host.address, tls)).collect()
-            }
+            ControlPlane::Replicated => self
+                .control_hosts()
+                .filter_map(|host| HostSpec::console_address(host.address, tls))
+                .collect(),
         };
-        let Some(port) = addresses.first().map(SocketAddr::port) else { return Vec::new() };
-        let port = if port == 443 { String::new() } else { format!(":{port}") };
-        let certificate = self.console_tls.as_ref().and_then(|file| read_certificate(file).ok());
-        let hosts =
-            certificate.iter().flat_map(ServerCertificate::hosts).filter(|host| !host.starts_with('*'));
+        let Some(port) = addresses.first().map(SocketAddr::port) else {
+            return Vec::new();
+        };
+        let port = if port == 443 {
+            String::new()
+        } else {
+            format!(":{port}")
+        };
+        let certificate = self
+            .console_tls
+            .as_ref()
+            .and_then(|file| read_certificate(file).ok());
+        let hosts = certificate
+            .iter()
+            .flat_map(ServerCertificate::hosts)
+            .filter(|host| !host.starts_with('*'));
         let urls: Vec<String> = hosts.map(|host| format!("https://{host}{port}")).collect();
         if !urls.is_empty() {
             return urls;
         }
         let scheme = if tls { "https" } else { "http" };
-        addresses.iter().map(|address| format!("{scheme}://{address}")).collect()
+        addresses
+            .iter()
+            .map(|address| format!("{scheme}://{address}"))
+            .collect()
     }
 
     /// The etcd members and their addresses; empty with a single control server.
     pub fn members(&self) -> BTreeMap<DcId, IpAddr> {
-        let witness = self.witness.iter().map(|it| simulated_host(&it.name, it.network, true));
-        let witness = witness
-            .filter(|it| self.control == ControlPlane::Replicated && self.member_names.contains(&it.dc));
-        self.control_hosts().chain(witness).map(|host| (host.dc, host.address)).collect()
+        let witness = self
+            .witness
+            .iter()
+            .map(|it| simulated_host(&it.name, it.network, true));
+        let witness = witness.filter(|it| {
+            self.control == ControlPlane::Replicated && self.member_names.contains(&it.dc)
+        });
+        self.control_hosts()
+            .chain(witness)
+            .map(|host| (host.dc, host.address))
+            .collect()
     }
 
     /// The members of a complete etcd cluster: every data center, or the witness and each region's first one.
     pub fn all_member_names(&self) -> BTreeSet<DcId> {
-        let Some(witness) = &self.witness else { return self.data_centers.keys().cloned().collect() };
+        let Some(witness) = &self.witness else {
+            return self.data_centers.keys().cloned().collect();
+        };
         let mut regions = BTreeMap::new();
         for (dc, spec) in &self.data_centers {
             regions.entry(&spec.region).or_insert(dc);
         }
-        regions.into_values().chain([&witness.name]).cloned().collect()
+        regions
+            .into_values()
+            .chain([&witness.name])
+            .cloned()
+            .collect()
     }
 
     /// The hosts that run a control server now.
     fn control_hosts(&self) -> impl Iterator<Item = HostSpec> {
-        self.hosts().into_values().filter(|host| host.control && self.member_names.contains(&host.dc))
+        self.hosts()
+            .into_values()
+            .filter(|host| host.control && self.member_names.contains(&host.dc))
     }
 
     /// The listen addresses and their purposes, except those that a launcher binds in another namespace.
@@ -166,36 +206,79 @@ impl Manifest {
         let mut listeners = Vec::new();
         if let ControlPlane::Single(address) = self.control {
             listeners.push((address, "the control plane".to_owned()));
-            listeners.extend(self.console.map(|address| (address, "the console".to_owned())));
+            listeners.extend(
+                self.console
+                    .map(|address| (address, "the console".to_owned())),
+            );
         }
         let mut add = |dc: &DcId, purpose: &str, addresses: &[SocketAddr]| {
             if !self.launchers.contains_key(dc) {
-                listeners
-                    .extend(addresses.iter().map(|&address| (address, format!("the {purpose} of {dc}"))));
+                listeners.extend(
+                    addresses
+                        .iter()
+                        .map(|&address| (address, format!("the {purpose} of {dc}"))),
+                );
             }
         };
         for (dc, host) in self.members() {
             let ports = [HostSpec::PORT_ETCD, HostSpec::PORT_ETCD_PEER];
-            add(&dc, "etcd member", &ports.map(|port| SocketAddr::new(host, port)));
+            add(
+                &dc,
+                "etcd member",
+                &ports.map(|port| SocketAddr::new(host, port)),
+            );
             if self.data_centers.contains_key(&dc) {
-                add(&dc, "control server", &[SocketAddr::new(host, HostSpec::PORT_CONTROL)]);
-                add(&dc, "console", HostSpec::console_address(host, self.console_tls.is_some()).as_slice());
+                add(
+                    &dc,
+                    "control server",
+                    &[SocketAddr::new(host, HostSpec::PORT_CONTROL)],
+                );
+                add(
+                    &dc,
+                    "console",
+                    HostSpec::console_address(host, self.console_tls.is_some()).as_slice(),
+                );
             }
         }
         for spec in self.hosts().values() {
             let dc = &spec.dc;
-            let clients = self.data_centers.get(dc).map(|dc| spec.socket(dc.gateway.port));
+            let clients = self
+                .data_centers
+                .get(dc)
+                .map(|dc| spec.socket(dc.gateway.port));
             add(dc, "agent", &[spec.agent_address()]);
             add(dc, "gateway", clients.as_slice());
-            add(dc, "gateway", &[spec.mesh_address(), spec.gateway_admin_address()]);
+            add(
+                dc,
+                "gateway",
+                &[spec.mesh_address(), spec.gateway_admin_address()],
+            );
             add(dc, "telemetry collector", &[spec.telemetry_address()]);
             add(dc, "Prometheus or Alertmanager", &spec.engine_addresses());
-            for (name, unit) in self.units.iter().filter(|(_, unit)| unit.replicas.contains(dc)) {
-                add(dc, &format!("{name} database"), unit.port.map(|port| spec.socket(port)).as_slice());
+            for (name, unit) in self
+                .units
+                .iter()
+                .filter(|(_, unit)| unit.replicas.contains(dc))
+            {
+                add(
+                    dc,
+                    &format!("{name} database"),
+                    unit.port.map(|port| spec.socket(port)).as_slice(),
+                );
             }
-            for (name, app) in self.applications.iter().filter(|(_, app)| app.data_centers.contains(dc)) {
-                for index in (0..app.instances).filter(|&index| app.port.checked_add(index).is_some()) {
-                    add(dc, &format!("{name}-{index} instance"), &[spec.instance_address(app, index)]);
+            for (name, app) in self
+                .applications
+                .iter()
+                .filter(|(_, app)| app.data_centers.contains(dc))
+            {
+                for index in
+                    (0..app.instances).filter(|&index| app.port.checked_add(index).is_some())
+                {
+                    add(
+                        dc,
+                        &format!("{name}-{index} instance"),
+                        &[spec.instance_address(app, index)],
+                    );
                 }
             }
         }
@@ -205,12 +288,11 @@ impl Manifest {
 
 pub(super) fn read_certificate(file: &Path) -> Result<ServerCertificate, String> {
     let pem = std::fs::read_to_string(file).map_err(|error| error.to_string());
-    pem.and_then(|pem| ServerCertificate::from_pem(&pem).map_err(|error| error.to_string())).map_err(
-        |cause| {
+    pem.and_then(|pem| ServerCertificate::from_pem(&pem).map_err(|error| error.to_string()))
+        .map_err(|cause| {
             format!(
                 "{}: {cause}; expected a PEM file with the certificate, its chain and its key",
                 file.display()
             )
-        },
-    )
+        })
 }

@@ -102,7 +102,9 @@ impl TryFrom<Value> for Lifetime {
     type Error = String;
 
     fn try_from(value: Value) -> Result<Self, String> {
-        let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let text = value
+            .as_str()
+            .map_or_else(|| value.to_string(), str::to_owned);
         parse_duration(&text)
             .ok()
             .map(|duration| duration.as_secs())

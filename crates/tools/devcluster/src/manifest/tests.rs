@@ -15,7 +15,8 @@ const REPLICAS: &str = "replicas: [chengdu-1, chengdu-2, guiyang-1]";
 
 /// The example manifest, with a command that exists on every host.
 pub(crate) fn example() -> String {
-    include_str!("../../../../../examples/two-regions.yaml").replace("command: dujiang-bank", "command: sh")
+    include_str!("../../../../../examples/two-regions.yaml")
+        .replace("command: dujiang-bank", "command: sh")
 }
 
 /// The example with the first occurrence of `from` replaced.
@@ -34,11 +35,16 @@ fn in_production(source: &str) -> String {
 }
 
 pub(crate) fn parse(source: &str) -> Manifest {
-    Manifest::parse(Path::new("m.yaml"), source, Checks::Host).map_err(Failure::from).unwrap()
+    Manifest::parse(Path::new("m.yaml"), source, Checks::Host)
+        .map_err(Failure::from)
+        .unwrap()
 }
 
 fn errors(source: &str) -> Vec<Diagnostic> {
-    Manifest::parse(Path::new("m.yaml"), source, Checks::Strict).err().map(|e| e.errors).unwrap_or_default()
+    Manifest::parse(Path::new("m.yaml"), source, Checks::Strict)
+        .err()
+        .map(|e| e.errors)
+        .unwrap_or_default()
 }
 
 fn is_error(error: &Diagnostic, field: &str, message: &str) -> bool {
@@ -48,7 +54,10 @@ fn is_error(error: &Diagnostic, field: &str, message: &str) -> bool {
 #[track_caller]
 fn assert_error(source: &str, field: &str, message: &str) {
     let errors = errors(source);
-    assert!(errors.iter().any(|error| is_error(error, field, message)), "{field}: {message}: {errors:#?}");
+    assert!(
+        errors.iter().any(|error| is_error(error, field, message)),
+        "{field}: {message}: {errors:#?}"
+    );
 }
 
 fn dc(name: &str) -> DcId {
@@ -58,21 +67,38 @@ fn dc(name: &str) -> DcId {
 #[test]
 fn parses_example() {
     let manifest = parse(&example());
-    assert_eq!(manifest.control, ControlPlane::Single("127.0.1.1:7000".parse().unwrap()));
+    assert_eq!(
+        manifest.control,
+        ControlPlane::Single("127.0.1.1:7000".parse().unwrap())
+    );
     assert_eq!(manifest.control_urls(None), ["https://127.0.1.1:7000"]);
     let guiyang = &manifest.data_centers[&dc("guiyang-1")];
     assert_eq!(
         (
             guiyang.region.as_str(),
-            &*manifest.hosts()[&"guiyang-1".parse().unwrap()].socket(guiyang.gateway.port).to_string()
+            &*manifest.hosts()[&"guiyang-1".parse().unwrap()]
+                .socket(guiyang.gateway.port)
+                .to_string()
         ),
         ("guiyang", "127.0.21.1:8080")
     );
-    let homes: Vec<_> =
-        manifest.units.values().map(|unit| (unit.home.as_str(), unit.replicas.len())).collect();
-    assert_eq!(homes, [("chengdu-1", 3), ("chengdu-2", 3), ("guiyang-1", 3)]);
-    parse(&with("instances: 1", "instances: 1\n    env: { WORKERS: 4 }"));
-    parse(&format!("allow_non_loopback: true\n{}", with("127.0.12.0/24", "10.1.12.0/24")));
+    let homes: Vec<_> = manifest
+        .units
+        .values()
+        .map(|unit| (unit.home.as_str(), unit.replicas.len()))
+        .collect();
+    assert_eq!(
+        homes,
+        [("chengdu-1", 3), ("chengdu-2", 3), ("guiyang-1", 3)]
+    );
+    parse(&with(
+        "instances: 1",
+        "instances: 1\n    env: { WORKERS: 4 }",
+    ));
+    parse(&format!(
+        "allow_non_loopback: true\n{}",
+        with("127.0.12.0/24", "10.1.12.0/24")
+    ));
 }
 
 /// Original text, replacement, number of errors, and the first error's field and message.
@@ -152,7 +178,10 @@ fn reports_field_position_and_remedy() {
             let key = field.rsplit('.').next().unwrap();
             text.starts_with(if key.ends_with(']') { &to[1..] } else { key })
         };
-        if errors.len() != count || !is_error(&errors[0], field, message) || !is_at_field(&errors[0]) {
+        if errors.len() != count
+            || !is_error(&errors[0], field, message)
+            || !is_at_field(&errors[0])
+        {
             mismatches.push(format!("{to:?}: {errors:?}"));
         }
     }
@@ -165,25 +194,67 @@ fn reports_all_errors_with_snippets() {
         .replace("command: sh", "command: no-such-command")
         .replace("slots: [0-5460]", "slots: [0-5000]")
         .replace("home: guiyang-1", "home: guiyang-2");
-    let line_of = |text| 1 + source.lines().position(|line| line.trim_start().starts_with(text)).unwrap();
-    let lines = ["network: 10.", "command: no-such", "units:", "home: guiyang-2"].map(line_of);
+    let line_of = |text| {
+        1 + source
+            .lines()
+            .position(|line| line.trim_start().starts_with(text))
+            .unwrap()
+    };
+    let lines = [
+        "network: 10.",
+        "command: no-such",
+        "units:",
+        "home: guiyang-2",
+    ]
+    .map(line_of);
     let invalid = Manifest::parse(Path::new("m.yaml"), &source, Checks::Host).unwrap_err();
-    assert_eq!(invalid.errors.iter().map(|error| error.line).collect::<Vec<_>>(), lines);
+    assert_eq!(
+        invalid
+            .errors
+            .iter()
+            .map(|error| error.line)
+            .collect::<Vec<_>>(),
+        lines
+    );
     let text = Failure::from(invalid).to_string();
-    for expected in ["4 errors in m.yaml", &format!("m.yaml:{}:5", lines[3]), "|     home: guiyang-2"] {
+    for expected in [
+        "4 errors in m.yaml",
+        &format!("m.yaml:{}:5", lines[3]),
+        "|     home: guiyang-2",
+    ] {
         assert!(text.contains(expected), "{text}");
     }
 }
 
 #[test]
 fn rejects_other_files_with_one_error() {
-    for source in ["", "- a\n", "a: b: c\n", "a: &x [*x]\n", "\u{0}", "{", "'", "\u{5f20}: ["] {
+    for source in [
+        "",
+        "- a\n",
+        "a: b: c\n",
+        "a: &x [*x]\n",
+        "\u{0}",
+        "{",
+        "'",
+        "\u{5f20}: [",
+    ] {
         let invalid = Manifest::parse(Path::new("m.yaml"), source, Checks::Host).unwrap_err();
-        assert!(matches!(invalid.errors[..], [Diagnostic { line: 1, .. }]), "{invalid:?}");
-        assert!(Failure::from(invalid).message().starts_with("1 error in m.yaml"));
+        assert!(
+            matches!(invalid.errors[..], [Diagnostic { line: 1, .. }]),
+            "{invalid:?}"
+        );
+        assert!(
+            Failure::from(invalid)
+                .message()
+                .starts_with("1 error in m.yaml")
+        );
     }
-    let missing = Failure::from(Manifest::read(Path::new("nowhere.yaml"), Checks::Host).unwrap_err());
-    assert!(missing.message().contains("cannot read the file"), "{missing}");
+    let missing =
+        Failure::from(Manifest::read(Path::new("nowhere.yaml"), Checks::Host).unwrap_err());
+    assert!(
+        missing.message().contains("cannot read the file"),
+        "{missing}"
+    );
 }
 
 #[test]
@@ -191,9 +262,20 @@ fn secures_client_traffic_by_default() {
     let gateway = |fields| with("threads: 1", &format!("threads: 1, {fields}"));
     let manifest = parse(&gateway("plain_http: true"));
     let urls: Vec<_> = manifest.gateway_urls().into_values().collect();
-    assert_eq!(urls, ["http://127.0.11.1:8080", "https://127.0.12.1:8080", "https://127.0.21.1:8080"]);
+    assert_eq!(
+        urls,
+        [
+            "http://127.0.11.1:8080",
+            "https://127.0.12.1:8080",
+            "https://127.0.21.1:8080"
+        ]
+    );
     let production = in_production(&example());
-    assert_error(&plus("production: true"), "applications[0].auth", "is required in production");
+    assert_error(
+        &plus("production: true"),
+        "applications[0].auth",
+        "is required in production",
+    );
     assert_error(
         &production.replace("https://login", "http://login"),
         "applications[0].auth.issuer",
@@ -205,15 +287,27 @@ fn secures_client_traffic_by_default() {
         "is required",
     );
     let field = "regions[0].data_centers[0].gateway.certificates";
-    assert_error(&gateway("certificates: [/dev/null]"), field, "no certificate");
-    assert_error(&gateway("plain_http: true, certificates: [/a]"), field, "conflicts with");
+    assert_error(
+        &gateway("certificates: [/dev/null]"),
+        field,
+        "no certificate",
+    );
+    assert_error(
+        &gateway("plain_http: true, certificates: [/a]"),
+        field,
+        "conflicts with",
+    );
 }
 
 #[test]
 fn etcd_needs_three_members() {
     let manifest = parse(&with(LISTEN, "store: etcd"));
     assert_eq!(manifest.control, ControlPlane::Replicated);
-    let urls = ["https://127.0.21.1:7000", "https://127.0.11.1:7000", "https://127.0.12.1:7000"];
+    let urls = [
+        "https://127.0.21.1:7000",
+        "https://127.0.11.1:7000",
+        "https://127.0.12.1:7000",
+    ];
     assert_eq!(manifest.control_urls(Some(&dc("guiyang-1"))), urls);
     let one = "{platform: p, control: {store: etcd}, applications: [], units: [], regions: [{name: r, data_centers: [{name: a}]}]}";
     assert_error(one, "control.store", "needs 3 members and would have 1");
@@ -232,22 +326,40 @@ fn bounds_certificate_lifetime() {
 
 #[test]
 fn launched_data_center_has_no_local_listeners() {
-    let launcher =
-        |value| with("- name: chengdu-1", &format!("- name: chengdu-1\n        launcher: {value}"));
+    let launcher = |value| {
+        with(
+            "- name: chengdu-1",
+            &format!("- name: chengdu-1\n        launcher: {value}"),
+        )
+    };
     let manifest = parse(&launcher("[nsenter, -t, 42]"));
     assert_eq!(
         manifest.launchers,
-        [(dc("chengdu-1"), ["nsenter", "-t", "42"].map(String::from).to_vec())].into()
+        [(
+            dc("chengdu-1"),
+            ["nsenter", "-t", "42"].map(String::from).to_vec()
+        )]
+        .into()
     );
-    assert!(!manifest.listeners().iter().any(|(address, _)| address.to_string().starts_with("127.0.11.")));
-    assert_error(&launcher("ssh"), "regions[0].data_centers[0].launcher", "expected a sequence");
+    assert!(
+        !manifest
+            .listeners()
+            .iter()
+            .any(|(address, _)| address.to_string().starts_with("127.0.11."))
+    );
+    assert_error(
+        &launcher("ssh"),
+        "regions[0].data_centers[0].launcher",
+        "expected a sequence",
+    );
 }
 
 #[test]
 fn reads_telemetry_and_slo() {
     let telemetry = |fields: &str| plus(&format!("telemetry: {{ {fields} }}"));
     let alerts = "alerts: { warning: mailto:li@bank.example, heartbeat: https://beat.example/x }";
-    let mail = "mail: { server: \"mail.bank.example:25\", from: dujiang@bank.example, plain: true }";
+    let mail =
+        "mail: { server: \"mail.bank.example:25\", from: dujiang@bank.example, plain: true }";
     let slo = "instances: 1\n    slo: { availability: 99.95%, threshold_ms: 250 }";
     let manifest = parse(&telemetry(&format!("{alerts}, {mail}")).replace("instances: 1", slo));
     let spec = &manifest.data_centers[&dc("guiyang-1")].telemetry;
@@ -255,16 +367,32 @@ fn reads_telemetry_and_slo() {
     assert_eq!(spec.alerts["heartbeat"], "https://beat.example/x");
     assert!(spec.mail.as_ref().unwrap().plain);
     let slo = manifest.applications.values().next().unwrap().slo;
-    assert_eq!(format!("{} {} {}", slo.availability, slo.latency, slo.threshold_ms), "99.95% 99% 250");
+    assert_eq!(
+        format!("{} {} {}", slo.availability, slo.latency, slo.threshold_ms),
+        "99.95% 99% 250"
+    );
 
-    assert_error(&telemetry(alerts), "telemetry.alerts.warning", "needs an SMTP server");
-    let invalid =
-        telemetry("alerts: { critical: pager, heartbeat: mailto:a@b }, mail: { server: mail, from: li }");
+    assert_error(
+        &telemetry(alerts),
+        "telemetry.alerts.warning",
+        "needs an SMTP server",
+    );
+    let invalid = telemetry(
+        "alerts: { critical: pager, heartbeat: mailto:a@b }, mail: { server: mail, from: li }",
+    );
     assert_error(&invalid, "telemetry.alerts.critical", "not a URL");
-    assert_error(&invalid, "telemetry.alerts.heartbeat", "must start with https://");
+    assert_error(
+        &invalid,
+        "telemetry.alerts.heartbeat",
+        "must start with https://",
+    );
     assert_error(&invalid, "telemetry.mail.server", "HOST:PORT");
     assert_error(&invalid, "telemetry.mail.from", "not an email address");
-    assert_eq!(errors(&invalid).len(), 4, "inherited errors are reported once");
+    assert_eq!(
+        errors(&invalid).len(),
+        4,
+        "inherited errors are reported once"
+    );
 }
 
 #[test]
@@ -275,44 +403,80 @@ fn validates_custom_policies() {
     assert_error(&source, "access.policies", "access.cedar: No such file");
     for (policies, message) in [
         ("", "empty"),
-        ("forbid (principal, action, resource)\nwhen { resource.colour == \"red\" };", "line 2, column "),
+        (
+            "forbid (principal, action, resource)\nwhen { resource.colour == \"red\" };",
+            "line 2, column ",
+        ),
         ("forbid (principal, action, resource)", "line 1, column "),
     ] {
         std::fs::write(&file, policies).unwrap();
         assert_error(&source, "access.policies", message);
     }
-    let valid =
-        r#"forbid (principal, action, resource) when { resource has zone && resource.zone == "core" };"#;
+    let valid = r#"forbid (principal, action, resource) when { resource has zone && resource.zone == "core" };"#;
     std::fs::write(&file, valid).unwrap();
     assert_eq!(parse(&source).access.policies, Some(file));
     let access = parse(&example()).access;
-    assert_eq!((access.policies, access.production, access.approve_moves), (None, false, false));
+    assert_eq!(
+        (access.policies, access.production, access.approve_moves),
+        (None, false, false)
+    );
     let access = parse(&in_production(&plus("approve_moves: true"))).access;
     assert!(access.production && access.approve_moves);
-    assert_error(&plus("access: { policies: access.cedar }"), "access.policies", "absolute path");
-    assert_error(&plus("access: { policy: /x }"), "access.policy", "expected `policies`");
+    assert_error(
+        &plus("access: { policies: access.cedar }"),
+        "access.policies",
+        "absolute path",
+    );
+    assert_error(
+        &plus("access: { policy: /x }"),
+        "access.policy",
+        "expected `policies`",
+    );
 }
 
 #[test]
 fn console_needs_loopback_or_certificate() {
     assert_eq!(parse(&example()).console_urls(), ["http://127.0.1.1:7080"]);
-    assert_error(&plus("console: { listen: 10.1.1.1:443 }"), "console.listen", "set `console.tls`");
-    assert_error(&plus("console: { tls: console.pem }"), "console.tls", "absolute path");
+    assert_error(
+        &plus("console: { listen: 10.1.1.1:443 }"),
+        "console.listen",
+        "set `console.tls`",
+    );
+    assert_error(
+        &plus("console: { tls: console.pem }"),
+        "console.tls",
+        "absolute path",
+    );
 
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("console.pem");
-    let source = plus(&format!("console: {{ listen: 10.1.1.1:443, tls: {} }}", file.display()));
+    let source = plus(&format!(
+        "console: {{ listen: 10.1.1.1:443, tls: {} }}",
+        file.display()
+    ));
     assert_error(&source, "console.tls", "No such file");
     let ca = TestCa::new("bank");
-    let (valid, other) = (ca.bundle("control").to_pem(), TestCa::new("bank").bundle("control").to_pem());
+    let (valid, other) = (
+        ca.bundle("control").to_pem(),
+        TestCa::new("bank").bundle("control").to_pem(),
+    );
     let key_at = |pem: &str| pem.find("-----BEGIN PRIVATE KEY").unwrap();
-    let expired =
-        ca.ca().issue_for(&ca.name("control"), &["127.0.0.1".parse().unwrap()], Duration::ZERO).unwrap();
+    let expired = ca
+        .ca()
+        .issue_for(
+            &ca.name("control"),
+            &["127.0.0.1".parse().unwrap()],
+            Duration::ZERO,
+        )
+        .unwrap();
     for (pem, message) in [
         ("", "no certificate"),
         (expired.ca_certificate(), "subject alternative name"),
         (&valid[..key_at(&valid)], "encrypted"),
-        (&format!("{}{}", &valid[..key_at(&valid)], &other[key_at(&other)..]), "key does not"),
+        (
+            &format!("{}{}", &valid[..key_at(&valid)], &other[key_at(&other)..]),
+            "key does not",
+        ),
         (&expired.to_pem(), "the certificate expired on "),
     ] {
         std::fs::write(&file, pem).unwrap();
@@ -321,7 +485,10 @@ fn console_needs_loopback_or_certificate() {
     // An expired certificate does not prevent a start.
     assert_eq!(parse(&source).console_urls(), ["https://127.0.0.1"]);
     let default_address = source.replace("listen: 10.1.1.1:443, ", "");
-    assert_eq!(parse(&default_address).console_urls(), ["https://127.0.0.1:7080"]);
+    assert_eq!(
+        parse(&default_address).console_urls(),
+        ["https://127.0.0.1:7080"]
+    );
     assert_eq!(
         parse(&default_address.replace(LISTEN, "store: etcd")).console_urls(),
         ["https://127.0.0.1:7080"]
@@ -340,22 +507,68 @@ fn each_application_has_its_own_slots() {
     .replace("  - { name: lists", "\n  - { name: lists");
     parse(&source);
     let errors = errors(&source.replace("[0-16383]", "[0-16000]"));
-    assert!(errors.len() == 1 && is_error(&errors[0], "units", "slots 16001-16383 of lists"), "{errors:?}");
+    assert!(
+        errors.len() == 1 && is_error(&errors[0], "units", "slots 16001-16383 of lists"),
+        "{errors:?}"
+    );
 }
 
 #[test]
 fn witness_joins_one_member_per_region() {
-    let source = plus("witness: { name: vote, network: 127.0.51.0/24 }").replace(LISTEN, "store: etcd");
+    let source =
+        plus("witness: { name: vote, network: 127.0.51.0/24 }").replace(LISTEN, "store: etcd");
     let manifest = parse(&source);
-    let members: Vec<String> = manifest.members().iter().map(|(dc, host)| format!("{dc} {host}")).collect();
-    assert_eq!(members, ["chengdu-1 127.0.11.1", "guiyang-1 127.0.21.1", "vote 127.0.51.1"]);
-    assert_eq!(manifest.control_urls(None), ["https://127.0.11.1:7000", "https://127.0.21.1:7000"]);
-    assert_eq!(Manifest { member_names: [dc("guiyang-1")].into(), ..manifest }.members().len(), 1);
+    let members: Vec<String> = manifest
+        .members()
+        .iter()
+        .map(|(dc, host)| format!("{dc} {host}"))
+        .collect();
+    assert_eq!(
+        members,
+        [
+            "chengdu-1 127.0.11.1",
+            "guiyang-1 127.0.21.1",
+            "vote 127.0.51.1"
+        ]
+    );
+    assert_eq!(
+        manifest.control_urls(None),
+        ["https://127.0.11.1:7000", "https://127.0.21.1:7000"]
+    );
+    assert_eq!(
+        Manifest {
+            member_names: [dc("guiyang-1")].into(),
+            ..manifest
+        }
+        .members()
+        .len(),
+        1
+    );
     for (from, to, field, message) in [
-        ("name: vote", "name: guiyang-1", "witness.name", "is a data center"),
-        ("127.0.51.0/24", "127.0.12.0/24", "witness.network", "overlaps 127.0.12.0/24 of chengdu-2"),
-        ("127.0.51.0/24", "10.0.0.0/24", "witness.network", "not a loopback network"),
-        ("name: vote", "nam: vote", "witness.nam", "did you mean `name`?"),
+        (
+            "name: vote",
+            "name: guiyang-1",
+            "witness.name",
+            "is a data center",
+        ),
+        (
+            "127.0.51.0/24",
+            "127.0.12.0/24",
+            "witness.network",
+            "overlaps 127.0.12.0/24 of chengdu-2",
+        ),
+        (
+            "127.0.51.0/24",
+            "10.0.0.0/24",
+            "witness.network",
+            "not a loopback network",
+        ),
+        (
+            "name: vote",
+            "nam: vote",
+            "witness.nam",
+            "did you mean `name`?",
+        ),
         (
             "\nregions:\n",
             "\nregions:\n  - { name: third, data_centers: [] }\n",
@@ -369,9 +582,17 @@ fn witness_joins_one_member_per_region() {
 
 #[test]
 fn production_defaults_to_strict_failover() {
-    let policies =
-        |source: &str| parse(source).units.into_values().map(|unit| unit.failover).collect::<Vec<_>>();
+    let policies = |source: &str| {
+        parse(source)
+            .units
+            .into_values()
+            .map(|unit| unit.failover)
+            .collect::<Vec<_>>()
+    };
     assert_eq!(policies(&example()), [Automatic; 3]);
     let overridden = with("port: 5402", "port: 5402\n    failover: automatic");
-    assert_eq!(policies(&in_production(&overridden)), [Strict, Automatic, Strict]);
+    assert_eq!(
+        policies(&in_production(&overridden)),
+        [Strict, Automatic, Strict]
+    );
 }

@@ -32,8 +32,10 @@ async fn handshake(identity: &Identity, data: &DataDir) -> Result<SpiffeId, AnyE
     let acceptor = Acceptor::new(&platform, AllowedPeers::roles(&[Role::Operator]))?;
     let connector = Connector::new(identity, AllowedPeers::roles(&[Role::Control]))?;
     let (client, server) = tokio::io::duplex(HANDSHAKE_BYTES_MAX);
-    let (connected, accepted) =
-        tokio::join!(connector.connect(SERVER_ADDRESS, client), acceptor.accept(server));
+    let (connected, accepted) = tokio::join!(
+        connector.connect(SERVER_ADDRESS, client),
+        acceptor.accept(server)
+    );
     connected?;
     Ok(accepted?.1.name)
 }

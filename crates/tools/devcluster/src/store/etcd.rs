@@ -36,7 +36,11 @@ pub(super) async fn read_member(data: &DataDir, dc: &DcId) -> Result<Snapshot, F
         .and_then(|()| files::copy_dir(&member, &copy))
         .map_err(Failure::file("copy", &member))?;
     let etcd = Box::pin(TemporaryEtcd::start(data, &copy, dc)).await?;
-    let listing = etcd.store.list("").await.map_err(Failure::file("read", &member))?;
+    let listing = etcd
+        .store
+        .list("")
+        .await
+        .map_err(Failure::file("read", &member))?;
     etcd.stop().await?;
     files::remove_dir(&scratch).map_err(Failure::file("remove", &scratch))?;
     Snapshot::of(&listing).map_err(Failure::file("read", &member))
@@ -50,22 +54,43 @@ pub(super) async fn create_cluster(
     revision: Revision,
     entries: &[(String, Bytes)],
 ) -> Result<(), Failure> {
-    let first = members.keys().next().ok_or_else(|| Failure::failed("the new cluster has no members"))?;
+    let first = members
+        .keys()
+        .next()
+        .ok_or_else(|| Failure::failed("the new cluster has no members"))?;
     let (seed, snapshot) = (staging.join("seed.etcd"), staging.join("snapshot.db"));
     let mut etcd = Box::pin(TemporaryEtcd::start(data, &seed, first)).await?;
-    etcd.store.fill(revision, entries).await.map_err(Failure::file("write", &seed))?;
-    let written = etcd.store.list("").await.map_err(Failure::file("read", &seed))?.entries;
-    if !written.into_iter().map(|entry| (entry.key, entry.value)).eq(entries.iter().cloned()) {
-        return Err(Failure::failed("the new store differs from the records written to it"));
+    etcd.store
+        .fill(revision, entries)
+        .await
+        .map_err(Failure::file("write", &seed))?;
+    let written = etcd
+        .store
+        .list("")
+        .await
+        .map_err(Failure::file("read", &seed))?
+        .entries;
+    if !written
+        .into_iter()
+        .map(|entry| (entry.key, entry.value))
+        .eq(entries.iter().cloned())
+    {
+        return Err(Failure::failed(
+            "the new store differs from the records written to it",
+        ));
     }
     etcdctl(|save| {
-        save.args(["--endpoints", &etcd.endpoint]).args(etcd.files.client_options());
+        save.args(["--endpoints", &etcd.endpoint])
+            .args(etcd.files.client_options());
         save.args(["snapshot", "save"]).arg(&snapshot)
     })
     .await?;
     etcd.stop().await?;
 
-    let cluster: Vec<String> = members.iter().map(|(dc, &host)| format!("{dc}={}", peer_url(host))).collect();
+    let cluster: Vec<String> = members
+        .iter()
+        .map(|(dc, &host)| format!("{dc}={}", peer_url(host)))
+        .collect();
     for (dc, &host) in members {
         etcdctl(|restore| {
             restore
@@ -73,7 +98,12 @@ pub(super) async fn create_cluster(
                 .arg(&snapshot)
                 .arg("--data-dir")
                 .arg(staging.join(dc.as_str()));
-            restore.args(["--name", dc.as_str(), "--initial-cluster", &cluster.join(",")]);
+            restore.args([
+                "--name",
+                dc.as_str(),
+                "--initial-cluster",
+                &cluster.join(","),
+            ]);
             restore.args(["--initial-advertise-peer-urls", &peer_url(host)]);
             // A new cluster token keeps members of the replaced cluster from joining.
             restore.args(["--initial-cluster-token", &format!("dujiang-{revision}")])
@@ -94,20 +124,42 @@ struct TemporaryEtcd {
 impl TemporaryEtcd {
     /// Starts etcd on `dir`. Existing data becomes a new cluster without the other members.
     async fn start(data: &DataDir, dir: &Path, name: &DcId) -> Result<Self, Failure> {
-        let (files, identity) =
-            identities(data, dir, name).map_err(|e| Failure::because("cannot load the store CA", &e))?;
+        let (files, identity) = identities(data, dir, name)
+            .map_err(|e| Failure::because("cannot load the store CA", &e))?;
         let free_url = || {
             let port = ports::reserve().map_err(|e| Failure::because("cannot reserve a port", &e));
             port.map(|port| format!("https://127.0.0.1:{port}"))
         };
         let (endpoint, peer) = (free_url()?, free_url()?);
         let mut command = Command::new(ETCD);
-        command.args(["--name", name.as_str(), "--data-dir"]).arg(dir).args(files.member_options());
-        command.args(["--listen-client-urls", &endpoint, "--advertise-client-urls", &endpoint]);
-        command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
-        command.args(["--initial-cluster", &format!("{name}={peer}"), "--log-level", "error"]);
+        command
+            .args(["--name", name.as_str(), "--data-dir"])
+            .arg(dir)
+            .args(files.member_options());
+        command.args([
+            "--listen-client-urls",
+            &endpoint,
+            "--advertise-client-urls",
+            &endpoint,
+        ]);
+        command.args([
+            "--listen-peer-urls",
+            &peer,
+            "--initial-advertise-peer-urls",
+            &peer,
+        ]);
+        command.args([
+            "--initial-cluster",
+            &format!("{name}={peer}"),
+            "--log-level",
+            "error",
+        ]);
         command.args(dir.exists().then_some("--force-new-cluster"));
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .kill_on_drop(true);
         let mut child = command.spawn().map_err(|e| {
             Failure::because(format!("cannot run {ETCD}"), &e)
                 .hint("install it with `apt-get install etcd-server`")
@@ -121,24 +173,40 @@ impl TemporaryEtcd {
                 )));
             }
             if let Ok(store) = EtcdStore::connect(&[endpoint.as_str()], &identity).await {
-                return Ok(Self { child, endpoint, files, store });
+                return Ok(Self {
+                    child,
+                    endpoint,
+                    files,
+                    store,
+                });
             }
             sleep(POLL_INTERVAL).await;
         }
-        Err(Failure::failed(format!("etcd timed out while opening {}", dir.display())))
+        Err(Failure::failed(format!(
+            "etcd timed out while opening {}",
+            dir.display()
+        )))
     }
 
     async fn stop(mut self) -> Result<(), Failure> {
-        self.child.kill().await.map_err(|e| Failure::because("cannot stop the temporary etcd", &e))
+        self.child
+            .kill()
+            .await
+            .map_err(|e| Failure::because("cannot stop the temporary etcd", &e))
     }
 }
 
 /// Issues the member's certificate, stored next to `dir`, and a client identity.
-fn identities(data: &DataDir, dir: &Path, name: &DcId) -> Result<(EtcdFiles, Identity), dujiang_pki::Error> {
+fn identities(
+    data: &DataDir,
+    dir: &Path,
+    name: &DcId,
+) -> Result<(EtcdFiles, Identity), dujiang_pki::Error> {
     let ca = Arc::new(CaDirectory::of(data.path()).store()?);
     let file = dir.with_extension("pem");
     let member = SpiffeId::in_dc(ca.platform(), name, Role::Store);
-    ca.issue_for(&member, &[Ipv4Addr::LOCALHOST.into()], CERTIFICATE_LIFETIME)?.write(&file)?;
+    ca.issue_for(&member, &[Ipv4Addr::LOCALHOST.into()], CERTIFICATE_LIFETIME)?
+        .write(&file)?;
     let client = SpiffeId::control(ca.platform());
     Ok((EtcdFiles::of(&file)?, Identity::from_ca(ca, &client, &[])?))
 }
@@ -148,14 +216,22 @@ pub(crate) async fn etcdctl(
     configure: impl FnOnce(&mut Command) -> &mut Command,
 ) -> Result<Vec<u8>, Failure> {
     let mut command = Command::new(ETCDCTL);
-    configure(&mut command).env("ETCDCTL_API", "3").stdin(Stdio::null()).kill_on_drop(true);
+    configure(&mut command)
+        .env("ETCDCTL_API", "3")
+        .stdin(Stdio::null())
+        .kill_on_drop(true);
     let output = timeout(SNAPSHOT_TIMEOUT, command.output()).await;
-    let output = output.map_err(|_| Failure::failed("etcdctl timed out"))?.map_err(|e| {
-        Failure::because(format!("cannot run {ETCDCTL}"), &e)
-            .hint("install it with `apt-get install etcd-client`")
-    })?;
+    let output = output
+        .map_err(|_| Failure::failed("etcdctl timed out"))?
+        .map_err(|e| {
+            Failure::because(format!("cannot run {ETCDCTL}"), &e)
+                .hint("install it with `apt-get install etcd-client`")
+        })?;
     if output.status.success() {
         return Ok(output.stdout);
     }
-    Err(Failure::failed(format!("etcdctl failed: {}", String::from_utf8_lossy(&output.stderr).trim())))
+    Err(Failure::failed(format!(
+        "etcdctl failed: {}",
+        String::from_utf8_lossy(&output.stderr).trim()
+    )))
 }

@@ -42,11 +42,19 @@ pub fn request(
     single_member_manifest(data, &params.from)?;
     let id = format!("recover-store-{:08x}", rand::random::<u32>());
     let spec = OperationSpec::new(params).by(operator);
-    let summary = format!("recovery from the etcd member in {}: {}", params.from, params.reason);
+    let summary = format!(
+        "recovery from the etcd member in {}: {}",
+        params.from, params.reason
+    );
     let operation = dujiang_workflow::request(&id, spec, &summary, Some(APPROVAL_TTL), now);
     let units = last_status.into_iter().flat_map(|status| &status.units);
-    let request =
-        Request { id, lag: units.map(|(name, view)| (name.clone(), lag(view))).collect(), operation };
+    let request = Request {
+        id,
+        lag: units
+            .map(|(name, view)| (name.clone(), lag(view)))
+            .collect(),
+        operation,
+    };
     data.write(RECOVERY_FILE, &request)?;
     Ok(request)
 }
@@ -59,15 +67,22 @@ pub async fn approve(
     now: Timestamp,
 ) -> Result<Replacement, Failure> {
     let _lock = replace::lock_stopped(data)?;
-    if let Some(resumed) = replace::resume(data).await?.filter(|resumed| resumed.operation == id) {
+    if let Some(resumed) = replace::resume(data)
+        .await?
+        .filter(|resumed| resumed.operation == id)
+    {
         return Ok(resumed);
     }
     let not_found = || {
         Failure::usage(format!("recovery request {id} was not found"))
             .hint("create one with `dujiang store recover --from DC --reason TEXT --request`")
     };
-    let request = data.read::<Request>(RECOVERY_FILE)?.filter(|request| request.id == id);
-    let Request { lag, mut operation, .. } = request.ok_or_else(not_found)?;
+    let request = data
+        .read::<Request>(RECOVERY_FILE)?
+        .filter(|request| request.id == id);
+    let Request {
+        lag, mut operation, ..
+    } = request.ok_or_else(not_found)?;
     let RecoverStore { from, reason } = operation.spec.parse().ok_or_else(not_found)?;
     dujiang_workflow::approve(&mut operation, operator, now)
         .map_err(|error| Failure::rejected(error.to_string()))?;
@@ -81,7 +96,11 @@ pub async fn approve(
         approved_by: Some(operator.to_owned()),
         lag,
     };
-    let plan = RestorePlan { restored, operation, excluded_units: BTreeSet::new() };
+    let plan = RestorePlan {
+        restored,
+        operation,
+        excluded_units: BTreeSet::new(),
+    };
     replace::run(data, &manifest, &content.entries, plan).await
 }
 
@@ -89,23 +108,43 @@ pub async fn approve(
 fn single_member_manifest(data: &DataDir, dc: &DcId) -> Result<Manifest, Failure> {
     let manifest = data.manifest()?;
     if !data.has_etcd() {
-        return Err(Failure::usage("this platform does not use etcd").hint("use `dujiang store restore`"));
+        return Err(
+            Failure::usage("this platform does not use etcd").hint("use `dujiang store restore`")
+        );
     }
-    if manifest.witness.as_ref().is_some_and(|witness| witness.name == *dc) {
-        return Err(Failure::usage(format!("{dc} is a witness and has no control server"))
-            .hint("choose a data center"));
+    if manifest
+        .witness
+        .as_ref()
+        .is_some_and(|witness| witness.name == *dc)
+    {
+        return Err(
+            Failure::usage(format!("{dc} is a witness and has no control server"))
+                .hint("choose a data center"),
+        );
     }
     if !manifest.members().contains_key(dc) || !data.etcd_dir(dc).exists() {
-        return Err(Failure::usage(format!("{dc} has no etcd member in {}", data.etcd_dir(dc).display())));
+        return Err(Failure::usage(format!(
+            "{dc} has no etcd member in {}",
+            data.etcd_dir(dc).display()
+        )));
     }
-    Ok(Manifest { member_names: [dc.clone()].into(), ..manifest })
+    Ok(Manifest {
+        member_names: [dc.clone()].into(),
+        ..manifest
+    })
 }
 
 /// The lag of every replica, including zero for the primary.
 fn lag(view: &UnitView) -> BTreeMap<DcId, ReplicationLag> {
     let mut lag = view.rpo.lag.clone();
     let transactions = lag.values().find_map(|lag| lag.transactions).map(|_| 0);
-    lag.insert(view.unit.status.home.clone(), ReplicationLag { transactions, ..ReplicationLag::default() });
+    lag.insert(
+        view.unit.status.home.clone(),
+        ReplicationLag {
+            transactions,
+            ..ReplicationLag::default()
+        },
+    );
     lag
 }
 
@@ -119,25 +158,53 @@ mod tests {
     #[tokio::test]
     async fn restores_all_members_then_recovers_from_one() {
         let (_dir, data) = platform(true);
-        let restored = replace::restore(&data, &empty_backup(), BTreeSet::new()).await.unwrap();
+        let restored = replace::restore(&data, &empty_backup(), BTreeSet::new())
+            .await
+            .unwrap();
         assert_eq!((restored.replaced.len(), data.etcd_members().len()), (3, 3));
         for dc in data.etcd_members() {
-            assert_eq!(etcd::read_member(&data, &dc).await.unwrap().entries.len(), restored.entries, "{dc}");
+            assert_eq!(
+                etcd::read_member(&data, &dc).await.unwrap().entries.len(),
+                restored.entries,
+                "{dc}"
+            );
         }
 
         let now = Timestamp::now();
-        let params = RecoverStore { from: "guiyang-1".parse().unwrap(), reason: "earthquake".to_owned() };
+        let params = RecoverStore {
+            from: "guiyang-1".parse().unwrap(),
+            reason: "earthquake".to_owned(),
+        };
         let id = request(&data, &params, "ann", None, now).unwrap().id;
-        for (operator, hours, expected) in [("ann", 1, "another operator"), ("bob", 25, "request it again")] {
-            let error = approve(&data, &id, operator, now + hours.hours()).await.unwrap_err();
+        for (operator, hours, expected) in [
+            ("ann", 1, "another operator"),
+            ("bob", 25, "request it again"),
+        ] {
+            let error = approve(&data, &id, operator, now + hours.hours())
+                .await
+                .unwrap_err();
             assert!(error.message().contains(expected), "{error}");
         }
         approve(&data, &id, "bob", now).await.unwrap();
-        assert_eq!(data.manifest().unwrap().member_names, [params.from.clone()].into());
-        let entries = etcd::read_member(&data, &params.from).await.unwrap().entries;
-        let record: Restored =
-            entries.iter().find_map(|entry| serde_json::from_str(&entry.value).ok()).unwrap();
-        assert_eq!((&*record.requested_by, record.approved_by.as_deref()), ("ann (earthquake)", Some("bob")));
-        assert!(approve(&data, &id, "bob", now).await.is_err(), "a request is used once");
+        assert_eq!(
+            data.manifest().unwrap().member_names,
+            [params.from.clone()].into()
+        );
+        let entries = etcd::read_member(&data, &params.from)
+            .await
+            .unwrap()
+            .entries;
+        let record: Restored = entries
+            .iter()
+            .find_map(|entry| serde_json::from_str(&entry.value).ok())
+            .unwrap();
+        assert_eq!(
+            (&*record.requested_by, record.approved_by.as_deref()),
+            ("ann (earthquake)", Some("bob"))
+        );
+        assert!(
+            approve(&data, &id, "bob", now).await.is_err(),
+            "a request is used once"
+        );
     }
 }

@@ -81,17 +81,34 @@ pub async fn restore(
     manifest.member_names = manifest.all_member_names();
     if backup.header.platform != manifest.platform.as_str() {
         let (source, target) = (&backup.header.platform, &manifest.platform);
-        return Err(Failure::usage(format!("the backup is of platform {source}, not {target}")));
+        return Err(Failure::usage(format!(
+            "the backup is of platform {source}, not {target}"
+        )));
     }
-    run(data, &manifest, &backup.entries, restore_plan(backup, excluded)).await
+    run(
+        data,
+        &manifest,
+        &backup.entries,
+        restore_plan(backup, excluded),
+    )
+    .await
 }
 
 fn restore_plan(backup: &Backup, excluded_units: BTreeSet<UnitId>) -> RestorePlan {
-    let (at, taken_at, revision) = (Timestamp::now(), backup.header.taken_at, backup.header.revision);
+    let (at, taken_at, revision) = (
+        Timestamp::now(),
+        backup.header.taken_at,
+        backup.header.revision,
+    );
     let spec = OperationSpec::new(&RestoreStore { taken_at, revision }).by(&current_user());
     let name = format!("restore-store-{}", at.as_millisecond());
-    let operation =
-        dujiang_workflow::request(&name, spec, &format!("restore of revision {revision}"), None, at);
+    let operation = dujiang_workflow::request(
+        &name,
+        spec,
+        &format!("restore of revision {revision}"),
+        None,
+        at,
+    );
     let restored = Restored {
         at,
         taken_at,
@@ -100,13 +117,22 @@ fn restore_plan(backup: &Backup, excluded_units: BTreeSet<UnitId>) -> RestorePla
         approved_by: None,
         lag: BTreeMap::new(),
     };
-    RestorePlan { restored, operation, excluded_units }
+    RestorePlan {
+        restored,
+        operation,
+        excluded_units,
+    }
 }
 
 /// Locks the directory. Fails if any of the platform's processes is running.
 pub(super) fn lock_stopped(data: &DataDir) -> Result<Lock, Failure> {
-    let lock = data.lock()?.ok().filter(|_| processes::list(data.path(), None).is_empty());
-    lock.ok_or_else(|| Failure::rejected("the platform is running").hint("stop it with `dujiang down` first"))
+    let lock = data
+        .lock()?
+        .ok()
+        .filter(|_| processes::list(data.path(), None).is_empty());
+    lock.ok_or_else(|| {
+        Failure::rejected("the platform is running").hint("stop it with `dujiang down` first")
+    })
 }
 
 pub(super) async fn run(
@@ -122,11 +148,22 @@ pub(super) async fn run(
 
 /// Settles an interrupted replacement, and returns its result if it was completed. The caller holds the lock.
 pub(crate) async fn resume(data: &DataDir) -> Result<Option<Replacement>, Failure> {
-    let Some((mut operation, job)) = data.read::<(Operation, Job)>(JOURNAL_FILE)? else { return Ok(None) };
-    if !operation.status.step.as_ref().is_some_and(|step| step.irreversible) {
+    let Some((mut operation, job)) = data.read::<(Operation, Job)>(JOURNAL_FILE)? else {
+        return Ok(None);
+    };
+    if !operation
+        .status
+        .step
+        .as_ref()
+        .is_some_and(|step| step.irreversible)
+    {
         operation.status.abort = Some("the command was interrupted".to_owned());
     }
-    let mut driver = Replacer { data: data.clone(), job, entries: None };
+    let mut driver = Replacer {
+        data: data.clone(),
+        job,
+        entries: None,
+    };
     dujiang_workflow::drive(STEPS, &mut driver, &mut operation).await?;
     Ok((operation.status.state == OperationState::Succeeded).then_some(driver.job.result))
 }
@@ -145,9 +182,14 @@ impl Replacer {
         records: &[BackupEntry],
         plan: &RestorePlan,
     ) -> Result<Self, Failure> {
-        let entries = restore::entries(records, plan)
-            .map_err(|e| Failure::because("cannot restore the records", &e).hint("nothing was changed"))?;
-        let mut old: Vec<PathBuf> = data.etcd_members().iter().map(|dc| data.etcd_dir(dc)).collect();
+        let entries = restore::entries(records, plan).map_err(|e| {
+            Failure::because("cannot restore the records", &e).hint("nothing was changed")
+        })?;
+        let mut old: Vec<PathBuf> = data
+            .etcd_members()
+            .iter()
+            .map(|dc| data.etcd_dir(dc))
+            .collect();
         old.extend(Some(data.join(REDB_FILE)).filter(|file| file.exists()));
         let Restored { at, revision, .. } = plan.restored;
         let result = Replacement {
@@ -160,8 +202,17 @@ impl Replacer {
                 .collect(),
         };
         let complete = manifest.member_names == manifest.all_member_names();
-        let job = Job { result, old, members: manifest.members(), complete };
-        Ok(Self { data: data.clone(), job, entries: Some(entries) })
+        let job = Job {
+            result,
+            old,
+            members: manifest.members(),
+            complete,
+        };
+        Ok(Self {
+            data: data.clone(),
+            job,
+            entries: Some(entries),
+        })
     }
 
     fn remove_staging(&self) -> Result<(), Failure> {
@@ -179,18 +230,29 @@ impl Driver for Replacer {
     }
 
     async fn run(&mut self, step: &Step<Action>, _: &mut Operation) -> Result<Progress, Failure> {
-        let (data, Job { result, old, members, complete }) = (&self.data, &self.job);
+        let (
+            data,
+            Job {
+                result,
+                old,
+                members,
+                complete,
+            },
+        ) = (&self.data, &self.job);
         let staging = data.join(STAGING_DIR);
         let staged_redb = staging.join("store.redb");
         match step.id {
             Action::Stage => {
-                let entries =
-                    self.entries.as_ref().ok_or_else(|| Failure::failed("the restore was interrupted"))?;
+                let entries = self
+                    .entries
+                    .as_ref()
+                    .ok_or_else(|| Failure::failed("the restore was interrupted"))?;
                 self.remove_staging()?;
                 files::create_private_dir(&staging).map_err(Failure::file("create", &staging))?;
                 if members.is_empty() {
                     let created =
-                        RedbStore::create_with(&staged_redb, result.revision, entries.clone()).await;
+                        RedbStore::create_with(&staged_redb, result.revision, entries.clone())
+                            .await;
                     created.map_err(Failure::file("create", &staged_redb))?;
                 } else {
                     etcd::create_cluster(data, &staging, members, result.revision, entries).await?;
@@ -198,15 +260,17 @@ impl Driver for Replacer {
                 files::sync_dir(&staging).map_err(Failure::file("sync", &staging))?;
             }
             Action::Retire => {
-                old.iter().zip(&result.replaced).try_for_each(|(from, to)| rename_once(from, to))?;
+                old.iter()
+                    .zip(&result.replaced)
+                    .try_for_each(|(from, to)| rename_once(from, to))?;
             }
             Action::Install => {
                 if members.is_empty() {
                     rename_once(&staged_redb, &data.join(REDB_FILE))?;
                 }
-                members
-                    .keys()
-                    .try_for_each(|dc| rename_once(&staging.join(dc.as_str()), &data.etcd_dir(dc)))?;
+                members.keys().try_for_each(|dc| {
+                    rename_once(&staging.join(dc.as_str()), &data.etcd_dir(dc))
+                })?;
                 if *complete {
                     data.remove(MEMBERS_FILE)?;
                 } else {
@@ -235,7 +299,13 @@ impl Driver for Replacer {
 fn rename_once(from: &Path, to: &Path) -> Result<(), Failure> {
     let parent = files::parent(to);
     std::fs::create_dir_all(parent)
-        .and_then(|()| if to.exists() && !from.exists() { Ok(()) } else { std::fs::rename(from, to) })
+        .and_then(|()| {
+            if to.exists() && !from.exists() {
+                Ok(())
+            } else {
+                std::fs::rename(from, to)
+            }
+        })
         .and_then(|()| files::sync_dir(parent))
         .map_err(Failure::file("move", from))
 }
@@ -256,8 +326,14 @@ pub(super) mod tests {
         fs::write(data.join(MANIFEST_FILE), crate::manifest::tests::example()).unwrap();
         let manifest = data.manifest().unwrap();
         if etcd {
-            dujiang_pki::CaDirectory::of(&path).prepare(&manifest.platform, manifest.identities).unwrap();
-            manifest.data_centers.keys().try_for_each(|dc| fs::create_dir_all(data.etcd_dir(dc))).unwrap();
+            dujiang_pki::CaDirectory::of(&path)
+                .prepare(&manifest.platform, manifest.identities)
+                .unwrap();
+            manifest
+                .data_centers
+                .keys()
+                .try_for_each(|dc| fs::create_dir_all(data.etcd_dir(dc)))
+                .unwrap();
         } else {
             fs::create_dir(data.join("control")).unwrap();
             fs::write(data.join(REDB_FILE), "old").unwrap();
@@ -267,7 +343,10 @@ pub(super) mod tests {
 
     pub(in crate::store) fn empty_backup() -> Backup {
         Backup::new(
-            Snapshot { revision: Revision(9), entries: Vec::new() },
+            Snapshot {
+                revision: Revision(9),
+                entries: Vec::new(),
+            },
             "two-regions",
             "1",
             Timestamp::now(),
@@ -276,12 +355,18 @@ pub(super) mod tests {
 
     fn replacer(data: &DataDir) -> (Replacer, Operation) {
         let plan = restore_plan(&empty_backup(), BTreeSet::new());
-        (Replacer::new(data, &data.manifest().unwrap(), &[], &plan).unwrap(), plan.operation)
+        (
+            Replacer::new(data, &data.manifest().unwrap(), &[], &plan).unwrap(),
+            plan.operation,
+        )
     }
 
     fn assert_settled(Replacer { data, job, .. }: &Replacer, replaced: bool) {
         assert_eq!(fs::read(data.join(REDB_FILE)).unwrap() != b"old", replaced);
-        assert_eq!(fs::read(&job.result.replaced[0]).ok(), replaced.then(|| b"old".to_vec()));
+        assert_eq!(
+            fs::read(&job.result.replaced[0]).ok(),
+            replaced.then(|| b"old".to_vec())
+        );
         assert!(!data.join(STAGING_DIR).exists() && !data.join(JOURNAL_FILE).exists());
     }
 
@@ -305,13 +390,28 @@ pub(super) mod tests {
             let (_dir, data) = platform(false);
             let (mut driver, mut operation) = replacer(&data);
             // A file in place of the staging directory fails both that step and its undo.
-            let obstacle = data.join(if past_point_of_no_return { MEMBERS_FILE } else { STAGING_DIR });
-            if past_point_of_no_return { fs::create_dir(&obstacle) } else { fs::write(&obstacle, "") }
-                .unwrap();
-            dujiang_workflow::drive(STEPS, &mut driver, &mut operation).await.unwrap_err();
+            let obstacle = data.join(if past_point_of_no_return {
+                MEMBERS_FILE
+            } else {
+                STAGING_DIR
+            });
+            if past_point_of_no_return {
+                fs::create_dir(&obstacle)
+            } else {
+                fs::write(&obstacle, "")
+            }
+            .unwrap();
+            dujiang_workflow::drive(STEPS, &mut driver, &mut operation)
+                .await
+                .unwrap_err();
             assert!(data.join(JOURNAL_FILE).exists());
-            fs::remove_dir(&obstacle).or_else(|_| fs::remove_file(&obstacle)).unwrap();
-            assert_eq!(resume(&data).await.unwrap().is_some(), past_point_of_no_return);
+            fs::remove_dir(&obstacle)
+                .or_else(|_| fs::remove_file(&obstacle))
+                .unwrap();
+            assert_eq!(
+                resume(&data).await.unwrap().is_some(),
+                past_point_of_no_return
+            );
             assert_settled(&driver, past_point_of_no_return);
         }
     }

@@ -69,8 +69,16 @@ impl Children {
     /// Starts the control plane, or adopts the one that survived.
     pub(super) fn start_control(&mut self, listen: SocketAddr, manifest: &Manifest) {
         let data = self.data.path();
-        let mut args = vec!["control".to_owned(), "--listen".to_owned(), listen.to_string()];
-        args.extend(manifest.console.map(|address| format!("--console={address}")));
+        let mut args = vec![
+            "control".to_owned(),
+            "--listen".to_owned(),
+            listen.to_string(),
+        ];
+        args.extend(
+            manifest
+                .console
+                .map(|address| format!("--console={address}")),
+        );
         args.extend(certificate_argument(manifest));
         let mut spec = self.spec("control", args, BTreeMap::new());
         spec.log = data.join("log/control.log");
@@ -85,10 +93,15 @@ impl Children {
         let witness = witness.filter(|name| manifest.members().contains_key(*name));
         for dc in manifest.data_centers.keys().chain(witness) {
             let control = manifest.control_urls(Some(dc)).join(",");
-            let mut args = ["agent", "--dc", dc.as_str(), "--control", &control].map(str::to_owned).to_vec();
+            let mut args = ["agent", "--dc", dc.as_str(), "--control", &control]
+                .map(str::to_owned)
+                .to_vec();
             let platform = &manifest.platform;
-            let identity =
-                IdentityDir::of(self.data.path(), dc).file(&SpiffeId::in_dc(platform, dc, Role::Agent));
+            let identity = IdentityDir::of(self.data.path(), dc).file(&SpiffeId::in_dc(
+                platform,
+                dc,
+                Role::Agent,
+            ));
             args.extend(["--identity".to_owned(), identity.display().to_string()]);
             if manifest.control == ControlPlane::Replicated {
                 let members = manifest.members().into_iter();
@@ -101,8 +114,15 @@ impl Children {
             }
             let env = BTreeMap::from([(ENV_DC.to_owned(), dc.to_string())]);
             let mut spec = self.spec(&format!("agent-{dc}"), args, env);
-            spec.log = self.data.path().join("dc").join(dc.as_str()).join("log/agent.log");
-            if let Some([launcher, launcher_args @ ..]) = manifest.launchers.get(dc).map(Vec::as_slice) {
+            spec.log = self
+                .data
+                .path()
+                .join("dc")
+                .join(dc.as_str())
+                .join("log/agent.log");
+            if let Some([launcher, launcher_args @ ..]) =
+                manifest.launchers.get(dc).map(Vec::as_slice)
+            {
                 let program = std::mem::replace(&mut spec.program, launcher.into());
                 let agent = std::mem::take(&mut spec.args);
                 spec.args = launcher_args
@@ -208,11 +228,24 @@ fn certificate_argument(manifest: &Manifest) -> Option<String> {
 /// Stops the surviving agents of data centers that are not in the manifest any more.
 pub(super) async fn stop_removed_agents(data: &DataDir, manifest: &Manifest) {
     for record in records(data.path()) {
-        let name = record.file_stem().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-        let Some(dc) = name.strip_prefix("agent-") else { continue };
+        let name = record
+            .file_stem()
+            .map(|name| name.to_string_lossy().into_owned())
+            .unwrap_or_default();
+        let Some(dc) = name.strip_prefix("agent-") else {
+            continue;
+        };
         let witness = manifest.witness.iter().map(|witness| &witness.name);
-        if !manifest.data_centers.keys().chain(witness).any(|known| known.as_str() == dc) {
-            tracing::info!(dc, "stopping the agent of a data center that is not in the manifest any more");
+        if !manifest
+            .data_centers
+            .keys()
+            .chain(witness)
+            .any(|known| known.as_str() == dc)
+        {
+            tracing::info!(
+                dc,
+                "stopping the agent of a data center that is not in the manifest any more"
+            );
             stop_recorded(&record, AGENT_GRACE).await;
         }
     }
@@ -222,17 +255,31 @@ pub(super) async fn stop_removed_agents(data: &DataDir, manifest: &Manifest) {
 pub(super) async fn stop_orphans(data: &Path) -> bool {
     let any_running = !processes::list(data, None).is_empty();
     let (agents, others): (Vec<_>, Vec<_>) = records(data).into_iter().partition(|record| {
-        record.file_name().is_some_and(|name| name.to_string_lossy().starts_with("agent-"))
+        record
+            .file_name()
+            .is_some_and(|name| name.to_string_lossy().starts_with("agent-"))
     });
-    join_all(agents.iter().map(|record| stop_recorded(record, AGENT_GRACE))).await;
-    join_all(others.iter().map(|record| stop_recorded(record, CONTROL_GRACE))).await;
+    join_all(
+        agents
+            .iter()
+            .map(|record| stop_recorded(record, AGENT_GRACE)),
+    )
+    .await;
+    join_all(
+        others
+            .iter()
+            .map(|record| stop_recorded(record, CONTROL_GRACE)),
+    )
+    .await;
     processes::sweep(data, SWEEP_GRACE).await;
     any_running
 }
 
 /// Process records of the supervisor's children.
 fn records(data: &Path) -> Vec<PathBuf> {
-    let Ok(entries) = std::fs::read_dir(data.join("run")) else { return Vec::new() };
+    let Ok(entries) = std::fs::read_dir(data.join("run")) else {
+        return Vec::new();
+    };
     let paths = entries.flatten().map(|entry| entry.path());
     let is_record = |path: &PathBuf| {
         path.file_name().is_some_and(|name| {
@@ -251,7 +298,9 @@ async fn stop_recorded(record: &Path, grace: Duration) {
             }
         }
         Ok(None) => {}
-        Err(error) => tracing::error!(record = %record.display(), %error, "cannot read a process record"),
+        Err(error) => {
+            tracing::error!(record = %record.display(), %error, "cannot read a process record")
+        }
     }
     if let Err(error) = dujiang_service::files::remove_file(record) {
         tracing::warn!(record = %record.display(), %error, "cannot remove a process record");

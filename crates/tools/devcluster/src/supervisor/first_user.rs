@@ -9,7 +9,8 @@ use crate::failure::Failure;
 
 const NAME: &str = "admin";
 /// Shown by every `up` that does not print the password; the first one may have been interrupted.
-pub const PASSWORD_HINT: &str = "`dujiang user reset admin` prints a new one-time password for the console";
+pub const PASSWORD_HINT: &str =
+    "`dujiang user reset admin` prints a new one-time password for the console";
 
 /// The initial user and their password, which is printed once and never stored in plain text.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,14 +33,23 @@ pub async fn create(client: &Client, production: bool) -> Result<Option<FirstUse
     if !users.items.is_empty() {
         return Ok(None);
     }
-    let roles: &[Role] = if production { &[Role::Administrator] } else { &Role::ALL };
+    let roles: &[Role] = if production {
+        &[Role::Administrator]
+    } else {
+        &Role::ALL
+    };
     let request = UserRequest {
         display: "Administrator".to_owned(),
         roles: roles.iter().map(|&role| role.into()).collect(),
         disabled: false,
         service: false,
     };
-    let put = client.request(Method::PUT, &format!("/v1/users/{NAME}")).body(&request);
+    let put = client
+        .request(Method::PUT, &format!("/v1/users/{NAME}"))
+        .body(&request);
     let user: User = put.precondition(Some(Precondition::Absent)).json().await?;
-    Ok(user.one_time_password.map(|one_time_password| FirstUser { name: user.name, one_time_password }))
+    Ok(user.one_time_password.map(|one_time_password| FirstUser {
+        name: user.name,
+        one_time_password,
+    }))
 }

@@ -24,7 +24,8 @@ use crate::manifest::{Checks, ControlPlane, Manifest};
 use crate::store;
 
 /// The progress message during shutdown.
-pub const STOPPING: &str = "stopping gateways and applications, then databases, then the control plane";
+pub const STOPPING: &str =
+    "stopping gateways and applications, then databases, then the control plane";
 /// Allows for opening the redb file or forming an etcd quorum.
 const CONTROL_START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Exceeds the sum of all grace periods.
@@ -87,10 +88,16 @@ impl Supervisor {
         }
         let data = DataDir::prepare(&options.data)?;
         preflight::check_postgres(&data.join("dc"))?;
-        let Ok(lock) = data.lock()? else { return Ok(None) };
+        let Ok(lock) = data.lock()? else {
+            return Ok(None);
+        };
         let log = data.join(SUPERVISOR_LOG);
         logging::to_file(
-            File::options().create(true).append(true).open(&log).map_err(Failure::file("open", &log))?,
+            File::options()
+                .create(true)
+                .append(true)
+                .open(&log)
+                .map_err(Failure::file("open", &log))?,
         );
         tracing::info!(version = VERSION, platform = %manifest.platform, "the supervisor is starting");
         store::resume(&data).await?;
@@ -106,12 +113,24 @@ impl Supervisor {
         let identity = issuer.supervisor_identity()?;
         let children = RefCell::new(Children::new(&data, &identity)?);
         let client = Client::new(&manifest.control_urls(None), &identity)?;
-        Ok(Some(Self { data, client, manifest, issuer, children, _lock: lock }))
+        Ok(Some(Self {
+            data,
+            client,
+            manifest,
+            issuer,
+            children,
+            _lock: lock,
+        }))
     }
 
     /// Starts the control plane and the agents, and applies the manifest. Returns it with the specs now in effect.
     pub async fn start(&self, reporter: &impl Reporter) -> Result<Manifest, Failure> {
-        let Self { data, manifest, client, .. } = self;
+        let Self {
+            data,
+            manifest,
+            client,
+            ..
+        } = self;
         let state = RunState {
             version: VERSION.to_owned(),
             program: std::env::current_exe().unwrap_or_default(),
@@ -137,7 +156,9 @@ impl Supervisor {
 
     async fn start_control(&self, reporter: &impl Reporter) -> Result<(), Failure> {
         let log = if let ControlPlane::Single(listen) = self.manifest.control {
-            self.children.borrow_mut().start_control(listen, &self.manifest);
+            self.children
+                .borrow_mut()
+                .start_control(listen, &self.manifest);
             "log/control.log"
         } else {
             // The agents run the control servers.
@@ -145,7 +166,12 @@ impl Supervisor {
             "dc/*/log/{control,etcd}.log"
         };
         let progress = |message: &str| reporter.progress(message);
-        let elected = readiness::wait(&self.client, CONTROL_START_TIMEOUT, progress, readiness::leader);
+        let elected = readiness::wait(
+            &self.client,
+            CONTROL_START_TIMEOUT,
+            progress,
+            readiness::leader,
+        );
         elected.await.map(drop).map_err(|reason| {
             let reason = self.children.borrow().control_error().unwrap_or(reason);
             Failure::failed(format!("the control plane did not start: {reason}"))
@@ -160,10 +186,21 @@ impl Supervisor {
         reporter: &impl Reporter,
     ) -> Result<(), String> {
         let progress = |message: &str| reporter.progress(message);
-        let serving = readiness::wait(&self.client, readiness::SERVING_TIMEOUT, progress, |status| {
-            let missing = readiness::missing(manifest, status, |dc| self.data.power_off_marker(dc).exists())?;
-            Some([vec![missing], self.children.borrow().agent_errors()].concat().join("; "))
-        });
+        let serving = readiness::wait(
+            &self.client,
+            readiness::SERVING_TIMEOUT,
+            progress,
+            |status| {
+                let missing = readiness::missing(manifest, status, |dc| {
+                    self.data.power_off_marker(dc).exists()
+                })?;
+                Some(
+                    [vec![missing], self.children.borrow().agent_errors()]
+                        .concat()
+                        .join("; "),
+                )
+            },
+        );
         serving.await.map(drop)
     }
 
@@ -218,7 +255,12 @@ pub async fn shut_down(data: &DataDir) -> Result<(Lock, bool), Failure> {
         }
     }
     let log = data.join(SUPERVISOR_LOG);
-    Err(Failure::failed(format!("the platform did not stop within {} s", STOP_TIMEOUT.as_secs())).hint(
-        format!("see {}; if the supervisor hangs, kill it and run `dujiang down` again", log.display()),
+    Err(Failure::failed(format!(
+        "the platform did not stop within {} s",
+        STOP_TIMEOUT.as_secs()
     ))
+    .hint(format!(
+        "see {}; if the supervisor hangs, kill it and run `dujiang down` again",
+        log.display()
+    )))
 }

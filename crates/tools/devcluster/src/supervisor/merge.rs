@@ -48,8 +48,11 @@ pub(crate) async fn apply(
 ) -> Result<Manifest, Failure> {
     let mut live = BTreeMap::new();
     let registry = dujiang_iaas::kinds::registry();
-    let others: Vec<_> =
-        manifest.resources.iter().filter_map(|it| Some((&registry.find(&it.kind)?.info, it))).collect();
+    let others: Vec<_> = manifest
+        .resources
+        .iter()
+        .filter_map(|it| Some((&registry.find(&it.kind)?.info, it)))
+        .collect();
     let plurals = [
         DataCenterSpec::PLURAL,
         HostSpec::PLURAL,
@@ -58,10 +61,15 @@ pub(crate) async fn apply(
         BackupRepositorySpec::PLURAL,
     ]
     .into_iter();
-    for plural in plurals.chain(others.iter().map(|(kind, _)| kind.plural.as_str())).collect::<BTreeSet<_>>()
+    for plural in plurals
+        .chain(others.iter().map(|(kind, _)| kind.plural.as_str()))
+        .collect::<BTreeSet<_>>()
     {
         for mut item in client.dynamic(plural).list(None).await? {
-            let key = format!("{plural}/{}", item["metadata"]["name"].as_str().unwrap_or_default());
+            let key = format!(
+                "{plural}/{}",
+                item["metadata"]["name"].as_str().unwrap_or_default()
+            );
             live.insert(key, item["spec"].take());
         }
     }
@@ -69,22 +77,32 @@ pub(crate) async fn apply(
         data.remove(LAST_APPLIED_FILE)?;
     }
     let base: LastApplied = data.read(LAST_APPLIED_FILE)?.unwrap_or_default();
-    let restored_at = client.get::<Status>("/v1/status").await?.restored.map(|restored| restored.at);
+    let restored_at = client
+        .get::<Status>("/v1/status")
+        .await?
+        .restored
+        .map(|restored| restored.at);
 
     let mut plan = Plan {
         base: &base,
         live: &live,
-        applied: LastApplied { restored_at, specs: BTreeMap::new() },
+        applied: LastApplied {
+            restored_at,
+            specs: BTreeMap::new(),
+        },
         writes: Vec::new(),
         notes: Vec::new(),
     };
     // Each kind refers to the kinds before it.
     let data_centers = plan.add(&manifest.data_centers)?;
     plan.add(&manifest.hosts())?;
-    let (repositories, others): (Vec<_>, Vec<_>) =
-        others.into_iter().partition(|(kind, _)| kind.kind == BackupRepositorySpec::KIND);
-    let mut repositories: BTreeMap<_, _> =
-        repositories.into_iter().map(|(_, it)| (it.name(), it.spec.clone())).collect();
+    let (repositories, others): (Vec<_>, Vec<_>) = others
+        .into_iter()
+        .partition(|(kind, _)| kind.kind == BackupRepositorySpec::KIND);
+    let mut repositories: BTreeMap<_, _> = repositories
+        .into_iter()
+        .map(|(_, it)| (it.name(), it.spec.clone()))
+        .collect();
     // Installed hosts share no directory.
     if !repositories.contains_key(DEFAULT_REPOSITORY) && !is_installed_host(data.path()) {
         let path = data.join(BACKUPS_DIR);
@@ -92,7 +110,12 @@ pub(crate) async fn apply(
         repositories.insert(DEFAULT_REPOSITORY, json!({"path": path}));
     }
     for (name, spec) in repositories {
-        plan.add_one(BackupRepositorySpec::KIND, BackupRepositorySpec::PLURAL, name.to_owned(), &spec);
+        plan.add_one(
+            BackupRepositorySpec::KIND,
+            BackupRepositorySpec::PLURAL,
+            name.to_owned(),
+            &spec,
+        );
     }
     let effective = Manifest {
         data_centers,
@@ -101,10 +124,19 @@ pub(crate) async fn apply(
         ..manifest.clone()
     };
     for (kind, resource) in others {
-        plan.add_one(&kind.kind, &kind.plural, resource.name().to_owned(), &resource.spec);
+        plan.add_one(
+            &kind.kind,
+            &kind.plural,
+            resource.name().to_owned(),
+            &resource.spec,
+        );
     }
     plan.check_omitted()?;
-    let documents: Vec<Value> = plan.writes.iter().map(|write| write.document.clone()).collect();
+    let documents: Vec<Value> = plan
+        .writes
+        .iter()
+        .map(|write| write.document.clone())
+        .collect();
     validate_batch(client, &documents).await?;
 
     if !live.is_empty() {
@@ -112,8 +144,17 @@ pub(crate) async fn apply(
             report(note);
         }
     }
-    for Write { plural, name, document, precondition } in &plan.writes {
-        client.dynamic(plural).put(name, document, *precondition).await?;
+    for Write {
+        plural,
+        name,
+        document,
+        precondition,
+    } in &plan.writes
+    {
+        client
+            .dynamic(plural)
+            .put(name, document, *precondition)
+            .await?;
     }
     data.write(LAST_APPLIED_FILE, &plan.applied)?;
     // Saved only now, so that the next `up` never resumes with a rejected manifest.
@@ -126,7 +167,10 @@ pub(crate) async fn apply(
 /// Writes the manifest's settings that control servers read from files.
 pub(crate) fn write_settings(manifest: &Manifest, data: &DataDir) -> Result<(), Failure> {
     evidence_key::load_or_generate(data.path(), Some(manifest.evidence))?;
-    manifest.oidc.as_ref().map_or_else(|| data.remove(OIDC_FILE), |oidc| data.write(OIDC_FILE, oidc))?;
+    manifest.oidc.as_ref().map_or_else(
+        || data.remove(OIDC_FILE),
+        |oidc| data.write(OIDC_FILE, oidc),
+    )?;
     data.write(ACCESS_FILE, &manifest.access)
 }
 
@@ -154,7 +198,8 @@ impl Plan<'_> {
     {
         let mut effective = BTreeMap::new();
         for (name, spec) in specs {
-            let Some(merged) = self.add_one(S::KIND, S::PLURAL, name.to_string(), &json!(spec)) else {
+            let Some(merged) = self.add_one(S::KIND, S::PLURAL, name.to_string(), &json!(spec))
+            else {
                 continue;
             };
             let spec = serde_json::from_value(merged)
@@ -170,10 +215,18 @@ impl Plan<'_> {
         self.applied.specs.insert(key.clone(), file.clone());
         let (base, live) = (self.base.specs.get(&key), self.live.get(&key));
         let spec = if let Some(live) = live {
-            merge(&format!("{key} spec"), base.unwrap_or(live), file, live, &mut self.notes)
+            merge(
+                &format!("{key} spec"),
+                base.unwrap_or(live),
+                file,
+                live,
+                &mut self.notes,
+            )
         } else if base == Some(file) && self.base.restored_at == self.applied.restored_at {
             // After a restore, in contrast, the resource may only be newer than the backup.
-            self.notes.push(format!("skipped {key}: it was deleted; `dujiang apply` creates it again"));
+            self.notes.push(format!(
+                "skipped {key}: it was deleted; `dujiang apply` creates it again"
+            ));
             return None;
         } else {
             self.notes.push(format!("created {key}"));
@@ -182,7 +235,12 @@ impl Plan<'_> {
         if live != Some(&spec) {
             let document = json!({"kind": kind, "metadata": {"name": name}, "spec": spec});
             let precondition = live.is_none().then_some(Precondition::Absent);
-            self.writes.push(Write { plural: plural.to_owned(), name, document, precondition });
+            self.writes.push(Write {
+                plural: plural.to_owned(),
+                name,
+                document,
+                precondition,
+            });
         }
         Some(spec)
     }
@@ -203,7 +261,9 @@ impl Plan<'_> {
             }
             // Still the base if a later manifest has the resource again.
             self.applied.specs.insert(key.clone(), spec.clone());
-            self.notes.push(format!("preserved {key}: removing it from the manifest does not delete it"));
+            self.notes.push(format!(
+                "preserved {key}: removing it from the manifest does not delete it"
+            ));
         }
         Ok(())
     }
@@ -215,14 +275,25 @@ fn merge(path: &str, base: &Value, file: &Value, live: &Value, notes: &mut Vec<S
     if let (Value::Object(file_fields), Value::Object(live_fields)) = (file, live) {
         let names: BTreeSet<&String> = file_fields.keys().chain(live_fields.keys()).collect();
         let fields = names.into_iter().map(|name| {
-            (name.clone(), merge(&format!("{path}.{name}"), &base[name], &file[name], &live[name], notes))
+            (
+                name.clone(),
+                merge(
+                    &format!("{path}.{name}"),
+                    &base[name],
+                    &file[name],
+                    &live[name],
+                    notes,
+                ),
+            )
         });
         return fields.filter(|(_, value)| !value.is_null()).collect();
     }
     if file == live {
         live.clone()
     } else if file == base {
-        notes.push(format!("preserved {path}: {live} (the manifest has {file})"));
+        notes.push(format!(
+            "preserved {path}: {live} (the manifest has {file})"
+        ));
         live.clone()
     } else {
         notes.push(format!("changed {path}: {live} -> {file}"));
@@ -236,40 +307,73 @@ mod tests {
 
     #[test]
     fn manifest_wins_only_where_it_changed() {
-        let base = json!({"port": 1, "instances": 1, "args": ["a"], "env": {"OLD": "1", "UNSET": "1"}});
+        let base =
+            json!({"port": 1, "instances": 1, "args": ["a"], "env": {"OLD": "1", "UNSET": "1"}});
         let file = json!({"port": 2, "instances": 1, "args": ["b"], "env": {"UNSET": "1"}});
-        let live = json!({"port": 1, "instances": 3, "args": ["c"], "env": {"OLD": "1", "NEW": "1"}});
+        let live =
+            json!({"port": 1, "instances": 3, "args": ["c"], "env": {"OLD": "1", "NEW": "1"}});
         let mut notes = Vec::new();
         let merged = merge("spec", &base, &file, &live, &mut notes);
-        assert_eq!(merged, json!({"port": 2, "instances": 3, "args": ["b"], "env": {"NEW": "1"}}));
+        assert_eq!(
+            merged,
+            json!({"port": 2, "instances": 3, "args": ["b"], "env": {"NEW": "1"}})
+        );
         assert_eq!(
             notes[4..],
-            ["preserved spec.instances: 3 (the manifest has 1)", "changed spec.port: 1 -> 2"]
+            [
+                "preserved spec.instances: 3 (the manifest has 1)",
+                "changed spec.port: 1 -> 2"
+            ]
         );
-        assert_eq!(merge("spec", &base, &file, &merged, &mut notes), merged, "a repetition changes nothing");
+        assert_eq!(
+            merge("spec", &base, &file, &merged, &mut notes),
+            merged,
+            "a repetition changes nothing"
+        );
     }
 
     fn plan<'a>(base: &'a LastApplied, live: &'a BTreeMap<String, Value>) -> Plan<'a> {
-        Plan { base, live, applied: LastApplied::default(), writes: Vec::new(), notes: Vec::new() }
+        Plan {
+            base,
+            live,
+            applied: LastApplied::default(),
+            writes: Vec::new(),
+            notes: Vec::new(),
+        }
     }
 
     #[test]
     fn recreates_missing_resource_only_after_restore() {
         let spec = json!({"port": 1});
-        let base = LastApplied { restored_at: None, specs: [("units/u".to_owned(), spec.clone())].into() };
+        let base = LastApplied {
+            restored_at: None,
+            specs: [("units/u".to_owned(), spec.clone())].into(),
+        };
         let live = BTreeMap::new();
         let mut plan = plan(&base, &live);
         assert_eq!(plan.add_one("Unit", "units", "u".to_owned(), &spec), None);
         plan.applied.restored_at = Some(Timestamp::UNIX_EPOCH);
-        assert_eq!(plan.add_one("Unit", "units", "u".to_owned(), &spec), Some(spec));
+        assert_eq!(
+            plan.add_one("Unit", "units", "u".to_owned(), &spec),
+            Some(spec)
+        );
         assert_eq!(plan.writes.len(), 1);
     }
 
     #[test]
     fn rejects_omitted_live_data_center() {
-        let base = LastApplied { restored_at: None, specs: [("datacenters/a".to_owned(), json!({}))].into() };
+        let base = LastApplied {
+            restored_at: None,
+            specs: [("datacenters/a".to_owned(), json!({}))].into(),
+        };
         let live = base.specs.clone();
-        assert!(plan(&base, &live).check_omitted().unwrap_err().message().contains("omits data center a"));
+        assert!(
+            plan(&base, &live)
+                .check_omitted()
+                .unwrap_err()
+                .message()
+                .contains("omits data center a")
+        );
         plan(&base, &BTreeMap::new()).check_omitted().unwrap();
     }
 }

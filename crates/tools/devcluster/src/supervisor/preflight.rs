@@ -15,16 +15,21 @@ use crate::processes;
 
 /// Checks that PostgreSQL is installed and that its user can reach the data directory.
 pub(crate) fn check_postgres(data: &Path) -> Result<(), Failure> {
-    let checked = dujiang_postgres::Installation::find().and_then(|postgres| postgres.check_reachable(data));
+    let checked =
+        dujiang_postgres::Installation::find().and_then(|postgres| postgres.check_reachable(data));
     checked.map_err(|error| Failure::because("cannot run PostgreSQL", &error))
 }
 
 /// A platform cannot change its kind of control store or its etcd members.
 pub(super) fn check_store(manifest: &Manifest, data: &DataDir) -> Result<(), Failure> {
     if manifest.control != ControlPlane::Replicated {
-        let Some(witness) = &manifest.witness else { return Ok(()) };
-        return Err(Failure::usage(format!("the witness {} requires etcd", witness.name))
-            .hint("set `control: { store: etcd }`, or start with --ha"));
+        let Some(witness) = &manifest.witness else {
+            return Ok(());
+        };
+        return Err(
+            Failure::usage(format!("the witness {} requires etcd", witness.name))
+                .hint("set `control: { store: etcd }`, or start with --ha"),
+        );
     }
     let (path, existing) = (data.path().display(), data.etcd_members());
     let defined = manifest.members().into_keys().collect();
@@ -34,11 +39,15 @@ pub(super) fn check_store(manifest: &Manifest, data: &DataDir) -> Result<(), Fai
         return Err(Failure::usage(format!(
             "{path} has etcd members in {existing}; the manifest defines {defined}"
         ))
-        .hint("members cannot change; revert the manifest, or start a new platform with --data DIR"));
+        .hint(
+            "members cannot change; revert the manifest, or start a new platform with --data DIR",
+        ));
     }
     if data.join(REDB_FILE).exists() {
-        return Err(Failure::usage(format!("the platform in {path} uses redb and cannot switch to etcd"))
-            .hint("start a new platform with --data DIR"));
+        return Err(Failure::usage(format!(
+            "the platform in {path} uses redb and cannot switch to etcd"
+        ))
+        .hint("start a new platform with --data DIR"));
     }
     if manifest.witness.is_none() && manifest.data_centers.len() < MEMBERS_MIN {
         return Err(Failure::usage(format!(
@@ -46,8 +55,10 @@ pub(super) fn check_store(manifest: &Manifest, data: &DataDir) -> Result<(), Fai
         )));
     }
     if !Path::new(ETCD).exists() {
-        return Err(Failure::failed(format!("etcd is not installed: {ETCD} does not exist"))
-            .hint("install it with `apt-get install etcd-server`"));
+        return Err(
+            Failure::failed(format!("etcd is not installed: {ETCD} does not exist"))
+                .hint("install it with `apt-get install etcd-server`"),
+        );
     }
     Ok(())
 }
@@ -57,14 +68,22 @@ pub(super) fn check_ports(manifest: &Manifest, data: &Path) -> Result<(), Failur
     let (mut conflicts, mut other_platform) = (Vec::new(), None);
     let mut sockets = None;
     for (address, purpose) in manifest.listeners() {
-        let Err(error) = TcpListener::bind(address) else { continue };
+        let Err(error) = TcpListener::bind(address) else {
+            continue;
+        };
         let sockets = sockets.get_or_insert_with(listening_sockets);
-        let owner = sockets.iter().find(|(_, bound)| overlaps(*bound, address)).map(|(pid, _)| *pid);
+        let owner = sockets
+            .iter()
+            .find(|(_, bound)| overlaps(*bound, address))
+            .map(|(pid, _)| *pid);
         let reason = match (error.kind(), owner) {
             (ErrorKind::AddrInUse, Some(pid)) if processes::belongs_to(pid, data) => continue,
             (ErrorKind::AddrInUse, Some(pid)) => {
                 other_platform = other_platform.or_else(|| processes::platform_of(pid));
-                format!("in use by process {pid} ({})", proc::name(pid).unwrap_or_default())
+                format!(
+                    "in use by process {pid} ({})",
+                    proc::name(pid).unwrap_or_default()
+                )
             }
             (ErrorKind::AddrInUse, None) => "in use by another process".to_owned(),
             (ErrorKind::AddrNotAvailable, _) => "not an address of this host".to_owned(),
@@ -78,19 +97,34 @@ pub(super) fn check_ports(manifest: &Manifest, data: &Path) -> Result<(), Failur
     }
     let remedy = other_platform.map_or_else(
         || "stop the conflicting processes".to_owned(),
-        |data| format!("stop the other platform with `dujiang --data {} down`", data.display()),
+        |data| {
+            format!(
+                "stop the other platform with `dujiang --data {} down`",
+                data.display()
+            )
+        },
     );
     Err(Failure::failed(format!(
         "cannot bind {} of the manifest's addresses:{}",
         conflicts.len(),
         conflicts.concat()
     ))
-    .hint(format!("{remedy}, or choose other ports or networks in the manifest")))
+    .hint(format!(
+        "{remedy}, or choose other ports or networks in the manifest"
+    )))
 }
 
 fn listening_sockets() -> Vec<(i32, SocketAddr)> {
-    let of_process = |pid| proc::listening_addresses(pid).into_iter().map(move |address| (pid, address));
-    proc::pids().unwrap_or_default().into_iter().flat_map(of_process).collect()
+    let of_process = |pid| {
+        proc::listening_addresses(pid)
+            .into_iter()
+            .map(move |address| (pid, address))
+    };
+    proc::pids()
+        .unwrap_or_default()
+        .into_iter()
+        .flat_map(of_process)
+        .collect()
 }
 
 fn overlaps(a: SocketAddr, b: SocketAddr) -> bool {
@@ -105,7 +139,13 @@ mod tests {
     #[test]
     fn wildcard_listeners_overlap() {
         let address = "127.0.11.1:8080".parse().unwrap();
-        let bound = ["0.0.0.0:8080", "127.0.11.1:8080", "[::]:8080", "[::1]:8080", "0.0.0.0:80"];
+        let bound = [
+            "0.0.0.0:8080",
+            "127.0.11.1:8080",
+            "[::]:8080",
+            "[::1]:8080",
+            "0.0.0.0:80",
+        ];
         assert_eq!(
             bound.map(|bound| overlaps(bound.parse().unwrap(), address)),
             [true, true, true, false, false]
@@ -118,11 +158,15 @@ mod tests {
         let address = listener.local_addr().unwrap();
         // A platform may be running in the example's own networks.
         let manifest = parse(
-            &with("127.0.1.1:7000", &address.to_string()).replace("network: 127.0.", "network: 127.77."),
+            &with("127.0.1.1:7000", &address.to_string())
+                .replace("network: 127.0.", "network: 127.77."),
         );
         assert_eq!(manifest.listeners().len(), 2 + 3 * (5 + 4 + 3 + 1));
         let error = check_ports(&manifest, Path::new("/nowhere")).unwrap_err();
-        let line = format!("  {address} for the control plane is in use by process {} (", std::process::id());
+        let line = format!(
+            "  {address} for the control plane is in use by process {} (",
+            std::process::id()
+        );
         assert!(error.message().contains(&line), "{error}");
     }
 }

@@ -30,7 +30,11 @@ pub(super) fn missing(
     if !agents.is_empty() {
         return Some(format!("the agents of {agents}"));
     }
-    let units: Vec<String> = manifest.units.keys().filter_map(|unit| not_serving(unit, status)).collect();
+    let units: Vec<String> = manifest
+        .units
+        .keys()
+        .filter_map(|unit| not_serving(unit, status))
+        .collect();
     if !units.is_empty() {
         return Some(units.join("; "));
     }
@@ -38,11 +42,22 @@ pub(super) fn missing(
     for dc in manifest.data_centers.keys().filter(on) {
         let reported = status.agents.get(dc).map(|agent| &agent.instances);
         let ready = |name: &str| {
-            reported.is_some_and(|reported| reported.iter().any(|(n, i)| of_application(n, name) && i.ready))
+            reported.is_some_and(|reported| {
+                reported
+                    .iter()
+                    .any(|(n, i)| of_application(n, name) && i.ready)
+            })
         };
-        let apps = manifest.applications.iter().filter(|(_, app)| app.data_centers.contains(dc));
+        let apps = manifest
+            .applications
+            .iter()
+            .filter(|(_, app)| app.data_centers.contains(dc));
         let names = apps.map(|(name, _)| name.as_str()).chain(["gateway"]);
-        instances.extend(names.filter(|name| !ready(name)).map(|name| format!("{name} in {dc}")));
+        instances.extend(
+            names
+                .filter(|name| !ready(name))
+                .map(|name| format!("{name} in {dc}")),
+        );
         let routes = status
             .gateways
             .get(dc)
@@ -85,34 +100,59 @@ pub async fn wait(
 
 /// Names the leader election while there is no leader.
 pub(crate) fn leader(status: &Status) -> Option<String> {
-    status.leader.is_empty().then(|| "the leader election".to_owned())
+    status
+        .leader
+        .is_empty()
+        .then(|| "the leader election".to_owned())
 }
 
 /// Names a unit, or a process of a reporting agent, that is not ready. Needs no manifest.
 pub fn starting(status: &Status) -> Option<String> {
-    let mut instances =
-        status.agents.values().filter(|agent| agent.reporting).flat_map(|agent| &agent.instances).peekable();
+    let mut instances = status
+        .agents
+        .values()
+        .filter(|agent| agent.reporting)
+        .flat_map(|agent| &agent.instances)
+        .peekable();
     if instances.peek().is_none() {
         return Some("the agents".to_owned());
     }
-    let unit = status.units.keys().find_map(|unit| not_serving(unit, status));
-    unit.or_else(|| instances.find(|(_, instance)| !instance.ready).map(|(name, _)| name.clone()))
+    let unit = status
+        .units
+        .keys()
+        .find_map(|unit| not_serving(unit, status));
+    unit.or_else(|| {
+        instances
+            .find(|(_, instance)| !instance.ready)
+            .map(|(name, _)| name.clone())
+    })
 }
 
 /// Instances are named after their application, with a number if there are several.
 fn of_application(instance: &str, application: &str) -> bool {
-    let rest = instance.split_once('@').map_or(instance, |(name, _host)| name).strip_prefix(application);
+    let rest = instance
+        .split_once('@')
+        .map_or(instance, |(name, _host)| name)
+        .strip_prefix(application);
     rest.is_some_and(|rest| {
-        rest.is_empty() || rest.strip_prefix('-').is_some_and(|n| n.bytes().all(|b| b.is_ascii_digit()))
+        rest.is_empty()
+            || rest
+                .strip_prefix('-')
+                .is_some_and(|n| n.bytes().all(|b| b.is_ascii_digit()))
     })
 }
 
 fn not_serving(unit: &UnitId, status: &Status) -> Option<String> {
-    let Some(view) = status.units.get(unit) else { return Some(format!("{unit} to be created")) };
+    let Some(view) = status.units.get(unit) else {
+        return Some(format!("{unit} to be created"));
+    };
     match view.unit.status.phase {
         Phase::Serving => None,
         _ if view.waiting.is_empty() => Some(format!("{unit} ({})", view.unit.status.phase)),
-        _ => Some(format!("{unit} ({}: {})", view.unit.status.phase, view.waiting)),
+        _ => Some(format!(
+            "{unit} ({}: {})",
+            view.unit.status.phase, view.waiting
+        )),
     }
 }
 

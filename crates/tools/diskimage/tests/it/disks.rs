@@ -13,10 +13,16 @@ fn reads_root_file_systems() {
         ("ext -t ext3; mbr", "raw"),
         ("ext -b 4096; gpt", "raw"),
         // Enough fragments for an extent tree with an index node, in several block groups.
-        ("for n in $(seq 9); do poke root/holes ${n}0000 x; done; ext -g 1024 -N 32; mv fs source", "raw"),
+        (
+            "for n in $(seq 9); do poke root/holes ${n}0000 x; done; ext -g 1024 -N 32; mv fs source",
+            "raw",
+        ),
         ("ext; convert qcow2", "qcow2"),
         ("ext; convert qcow2 -c -o compat=0.10", "qcow2"),
-        ("ext; convert qcow2 -o preallocation=metadata; qemu-img snapshot -c old source", "qcow2"),
+        (
+            "ext; convert qcow2 -o preallocation=metadata; qemu-img snapshot -c old source",
+            "qcow2",
+        ),
         ("ext; convert vmdk", "vmdk"),
         ("ext; convert vmdk -o subformat=streamOptimized", "vmdk"),
     ] {
@@ -42,10 +48,25 @@ fn keeps_owners_and_reports_what_is_dropped() {
     );
     let prepared = fixture.prepare(Container, BYTES_MAX).unwrap();
     let members = members(&prepared);
-    assert_eq!((members["./etc/"].0.uid().unwrap(), members["./etc/"].0.gid().unwrap()), (100_000, 42));
+    assert_eq!(
+        (
+            members["./etc/"].0.uid().unwrap(),
+            members["./etc/"].0.gid().unwrap()
+        ),
+        (100_000, 42)
+    );
     assert!(!members.contains_key("./null"));
-    assert_eq!([level(&prepared, "devices"), level(&prepared, "xattrs")], [Some(Warning); 2]);
-    assert!(prepared.report.checks.iter().any(|check| check.detail.contains("attributes were dropped")));
+    assert_eq!(
+        [level(&prepared, "devices"), level(&prepared, "xattrs")],
+        [Some(Warning); 2]
+    );
+    assert!(
+        prepared
+            .report
+            .checks
+            .iter()
+            .any(|check| check.detail.contains("attributes were dropped"))
+    );
 }
 
 #[test]
@@ -63,7 +84,10 @@ fn converts_disks_for_virtual_machines() {
             [Some(os), Some(Warning)],
             "{script}"
         );
-        fixture.shell(&format!("qemu-img compare -f raw -F qcow2 fs {}", prepared.file.display()));
+        fixture.shell(&format!(
+            "qemu-img compare -f raw -F qcow2 fs {}",
+            prepared.file.display()
+        ));
     }
 }
 
@@ -76,27 +100,48 @@ fn limits_the_qcow2_output() {
 #[test]
 fn rejects_bad_disks() {
     for (script, expected) in [
-        ("ext; qemu-img create -f qcow2 -b fs -F raw source", "backing file"),
-        ("qemu-img create -f qcow2 -o data_file=data source 1M", "external data file"),
-        ("qemu-img create -f vmdk -o subformat=monolithicFlat source 1M", "external extents"),
+        (
+            "ext; qemu-img create -f qcow2 -b fs -F raw source",
+            "backing file",
+        ),
+        (
+            "qemu-img create -f qcow2 -o data_file=data source 1M",
+            "external data file",
+        ),
+        (
+            "qemu-img create -f vmdk -o subformat=monolithicFlat source 1M",
+            "external extents",
+        ),
         (
             "qemu-img create -f vmdk -o subformat=twoGbMaxExtentSparse a 1M; mv a-s001 source",
             "external extents",
         ),
-        (r"qemu-img create -f vmdk source 1M; poke source 12 '\0\0\0\0'", "external extents"),
-        ("qemu-img create -f vmdk a 1M; qemu-img create -f vmdk -b a -F vmdk source", "parent disk"),
+        (
+            r"qemu-img create -f vmdk source 1M; poke source 12 '\0\0\0\0'",
+            "external extents",
+        ),
+        (
+            "qemu-img create -f vmdk a 1M; qemu-img create -f vmdk -b a -F vmdk source",
+            "parent disk",
+        ),
         ("qemu-img create -f qcow2 source 1T", "virtual size"),
         (r"printf 'QFI\373' >source", "corrupt"),
         ("ext; convert qcow2; truncate -s 400K source", "truncated"),
         ("ext; convert qcow2; truncate -s -1K source", "truncated"),
         ("ext; convert vmdk; truncate -s -1K source", "truncated"),
-        ("ext; convert vmdk -o subformat=streamOptimized; truncate -s 100K source", "truncated"),
+        (
+            "ext; convert vmdk -o subformat=streamOptimized; truncate -s 100K source",
+            "truncated",
+        ),
         ("ext; mbr; truncate -s 3M source", "truncated"),
         ("ext; gpt; truncate -s 3M source", "truncated"),
         ("ext; head -c 3M fs >source", "truncated"),
         (r"ext; poke fs 1048 '\25'; mv fs source", "superblock"),
         ("ext; edit 'ln / etc/loop'; mv fs source", "directory loop"),
-        ("ext; edit 'sif link size 0x10000000000'; mv fs source", "too long"),
+        (
+            "ext; edit 'sif link size 0x10000000000'; mv fs source",
+            "too long",
+        ),
     ] {
         let fixture = Fixture::new(script);
         fixture.assert_rejected(Container, script, expected);
@@ -107,12 +152,24 @@ fn rejects_bad_disks() {
 #[test]
 fn rejects_file_systems_that_a_container_cannot_import() {
     for (script, expected) in [
-        ("truncate -s 4M fs; poke fs 512 LABELONE; mbr", "partition 1 contains LVM; export an archive"),
-        ("truncate -s 4M source; poke source 0 XFSB", "contains XFS; export an archive"),
+        (
+            "truncate -s 4M fs; poke fs 512 LABELONE; mbr",
+            "partition 1 contains LVM; export an archive",
+        ),
+        (
+            "truncate -s 4M source; poke source 0 XFSB",
+            "contains XFS; export an archive",
+        ),
         ("rm -r root/etc; ext; mbr", "lacks /etc"),
         ("ext -O inline_data; mbr", "not supported"),
-        ("ext; edit 'feature needs_recovery'; mbr", "not unmounted cleanly"),
-        ("ext; edit 'sif usr/bin/su size 0x1000000000'; mbr", "exceeds the limit"),
+        (
+            "ext; edit 'feature needs_recovery'; mbr",
+            "not unmounted cleanly",
+        ),
+        (
+            "ext; edit 'sif usr/bin/su size 0x1000000000'; mbr",
+            "exceeds the limit",
+        ),
     ] {
         Fixture::new(script).assert_rejected(Container, script, expected);
     }

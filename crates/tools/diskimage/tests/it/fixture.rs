@@ -53,9 +53,16 @@ impl Fixture {
 
     pub(crate) fn shell(&self, script: &str) {
         let mut command = Command::new("sh");
-        command.arg("-ec").arg(format!("PATH=$PATH:/usr/sbin:/sbin{FUNCTIONS}{script}")).current_dir(&self.0);
+        command
+            .arg("-ec")
+            .arg(format!("PATH=$PATH:/usr/sbin:/sbin{FUNCTIONS}{script}"))
+            .current_dir(&self.0);
         let output = command.output().unwrap();
-        assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
+        assert!(
+            output.status.success(),
+            "{script}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -64,8 +71,17 @@ impl Fixture {
 
     pub(crate) fn prepare(&self, target: Target, bytes_max: u64) -> Result<Prepared, Error> {
         let before = fs::read_dir(self.path("work")).unwrap().count();
-        let result = prepare(&self.path("source"), target, bytes_max, &self.path("work"), &|_| {});
-        assert_eq!(fs::read_dir(self.path("work")).unwrap().count(), before + usize::from(result.is_ok()));
+        let result = prepare(
+            &self.path("source"),
+            target,
+            bytes_max,
+            &self.path("work"),
+            &|_| {},
+        );
+        assert_eq!(
+            fs::read_dir(self.path("work")).unwrap().count(),
+            before + usize::from(result.is_ok())
+        );
         result
     }
 
@@ -87,7 +103,10 @@ impl Fixture {
         );
         let members = members(&prepared);
         let links = ["./usr/bin/su", "./usr/bin/sudo"].map(|name| members[name].0.entry_type());
-        assert!(links.contains(&EntryType::Link) && links.contains(&EntryType::Regular), "{case}");
+        assert!(
+            links.contains(&EntryType::Link) && links.contains(&EntryType::Regular),
+            "{case}"
+        );
         self.shell(&format!(
             "mkdir out; tar -C out -xpf {}; diff -r --no-dereference -x fifo -x lost+found root out >&2
             test -u out/usr/bin/su; test -p out/fifo",
@@ -100,10 +119,16 @@ impl Fixture {
 /// Returns the members of the output, and checks that it is normalized.
 pub(crate) fn members(prepared: &Prepared) -> BTreeMap<String, (Header, Vec<u8>)> {
     let mut members = BTreeMap::new();
-    for entry in tar::Archive::new(File::open(&prepared.file).unwrap()).entries().unwrap() {
+    for entry in tar::Archive::new(File::open(&prepared.file).unwrap())
+        .entries()
+        .unwrap()
+    {
         let mut entry = entry.unwrap();
         let name = String::from_utf8(entry.path_bytes().into_owned()).unwrap();
-        assert!(name.starts_with("./") && members.is_empty() == (name == "./"), "{name}");
+        assert!(
+            name.starts_with("./") && members.is_empty() == (name == "./"),
+            "{name}"
+        );
         assert_eq!(entry.header().as_gnu().unwrap().username_bytes(), b"");
         let mut data = Vec::new();
         entry.read_to_end(&mut data).unwrap();
@@ -113,5 +138,10 @@ pub(crate) fn members(prepared: &Prepared) -> BTreeMap<String, (Header, Vec<u8>)
 }
 
 pub(crate) fn level(prepared: &Prepared, name: &str) -> Option<Level> {
-    prepared.report.checks.iter().find(|check| check.name == name).map(|check| check.level)
+    prepared
+        .report
+        .checks
+        .iter()
+        .find(|check| check.name == name)
+        .map(|check| check.level)
 }

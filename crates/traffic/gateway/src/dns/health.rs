@@ -29,8 +29,13 @@ pub(super) async fn probe_gateways(
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tick.tick().await;
-        let Some(zone) = dns_table.borrow().clone() else { continue };
-        let others = zone.gateways.iter().filter(|(host, _)| **host != local_host);
+        let Some(zone) = dns_table.borrow().clone() else {
+            continue;
+        };
+        let others = zone
+            .gateways
+            .iter()
+            .filter(|(host, _)| **host != local_host);
         let request = others.map(|(host, gateway)| {
             let client = &client;
             async move { (host.clone(), is_ready(client, gateway.health).await) }
@@ -58,6 +63,10 @@ pub(super) async fn probe_gateways(
 }
 
 async fn is_ready(client: &reqwest::Client, address: SocketAddr) -> bool {
-    let request = client.get(format!("https://{address}/readyz")).timeout(PROBE_TIMEOUT).send().await;
+    let request = client
+        .get(format!("https://{address}/readyz"))
+        .timeout(PROBE_TIMEOUT)
+        .send()
+        .await;
     request.is_ok_and(|response| response.status().is_success())
 }

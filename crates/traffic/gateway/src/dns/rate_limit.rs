@@ -38,7 +38,11 @@ impl Bucket {
             return Verdict::Send;
         }
         self.dropped_last = !self.dropped_last;
-        if self.dropped_last { Verdict::Drop } else { Verdict::Truncate }
+        if self.dropped_last {
+            Verdict::Drop
+        } else {
+            Verdict::Truncate
+        }
     }
 }
 
@@ -52,14 +56,19 @@ pub(super) struct ResponseRateLimiter {
 
 impl ResponseRateLimiter {
     pub(super) fn new(started: Instant) -> Self {
-        Self { started, networks: HashMap::new(), others: Bucket::default() }
+        Self {
+            started,
+            networks: HashMap::new(),
+            others: Bucket::default(),
+        }
     }
 
     /// Takes one token from the client's bucket.
     pub(super) fn take(&mut self, client_ip: IpAddr, now: Instant) -> Verdict {
         let (network, now) = (network_of(client_ip), now - self.started);
         if !self.networks.contains_key(&network) && self.networks.len() >= NETWORKS_MAX {
-            self.networks.retain(|_, bucket| !bucket.limiter.is_idle(now));
+            self.networks
+                .retain(|_, bucket| !bucket.limiter.is_idle(now));
             if self.networks.len() >= NETWORKS_MAX {
                 return self.others.take(now);
             }
@@ -86,7 +95,11 @@ mod tests {
         let mut limiter = ResponseRateLimiter::new(start);
         let same_network = |n: u8| IpAddr::from([192, 0, 2, n]);
         for n in 0..BURST {
-            assert_eq!(limiter.take(same_network((n % 250) as u8), start), Verdict::Send, "{n}");
+            assert_eq!(
+                limiter.take(same_network((n % 250) as u8), start),
+                Verdict::Send,
+                "{n}"
+            );
         }
         assert_eq!(limiter.take(same_network(1), start), Verdict::Drop);
         assert_eq!(
@@ -95,9 +108,14 @@ mod tests {
             "every second response is truncated"
         );
         assert_eq!(limiter.take(same_network(3), start), Verdict::Drop);
-        assert_eq!(limiter.take(IpAddr::from([198, 51, 100, 1]), start), Verdict::Send);
+        assert_eq!(
+            limiter.take(IpAddr::from([198, 51, 100, 1]), start),
+            Verdict::Send
+        );
         let later = start + Duration::from_millis(100);
-        let sent = (0..100).filter(|_| limiter.take(same_network(4), later) == Verdict::Send).count();
+        let sent = (0..100)
+            .filter(|_| limiter.take(same_network(4), later) == Verdict::Send)
+            .count();
         assert_eq!(sent, PER_SECOND as usize / 10);
     }
 
@@ -113,7 +131,13 @@ mod tests {
         assert_eq!(limiter.networks.len(), NETWORKS_MAX);
         assert_eq!(sent, u32::try_from(NETWORKS_MAX).unwrap() + BURST);
         let later = start + Duration::from_secs(10);
-        assert_eq!(limiter.take(IpAddr::from([192, 0, 2, 1]), later), Verdict::Send);
-        assert!(limiter.networks.len() < NETWORKS_MAX, "idle networks are evicted");
+        assert_eq!(
+            limiter.take(IpAddr::from([192, 0, 2, 1]), later),
+            Verdict::Send
+        );
+        assert!(
+            limiter.networks.len() < NETWORKS_MAX,
+            "idle networks are evicted"
+        );
     }
 }

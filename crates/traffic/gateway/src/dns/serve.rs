@@ -80,7 +80,9 @@ pub(crate) async fn run(server: Server) {
         unreachable: unreachable_rx,
     });
     loop {
-        let Some(port) = next_port(&mut dns_tables).await else { break };
+        let Some(port) = next_port(&mut dns_tables).await else {
+            break;
+        };
         let address = SocketAddr::new(server.host, port);
         tokio::select! {
             error = serve(address, state.clone()) => {
@@ -107,13 +109,18 @@ async fn next_port(dns_tables: &mut DnsTables) -> Option<u16> {
 
 /// Waits until the port changes or DNS is disabled. Returns false at shutdown.
 async fn port_changed(dns_tables: &mut DnsTables, port: u16) -> bool {
-    let other = |dns_table: &Option<Arc<DnsTable>>| dns_table.as_ref().is_none_or(|d| d.spec.port != port);
+    let other =
+        |dns_table: &Option<Arc<DnsTable>>| dns_table.as_ref().is_none_or(|d| d.spec.port != port);
     dns_tables.wait_for(other).await.is_ok()
 }
 
 async fn serve(address: SocketAddr, state: Arc<ZoneState>) -> io::Error {
-    let result =
-        async { Ok::<_, io::Error>((UdpSocket::bind(address).await?, TcpListener::bind(address).await?)) };
+    let result = async {
+        Ok::<_, io::Error>((
+            UdpSocket::bind(address).await?,
+            TcpListener::bind(address).await?,
+        ))
+    };
     let (udp, tcp) = match result.await {
         Ok(result) => result,
         Err(error) => return error,
@@ -135,7 +142,9 @@ async fn serve_udp(socket: UdpSocket, state: &ZoneState) -> io::Error {
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => continue,
             Err(error) => return error,
         };
-        let Some((response, bytes_max)) = state.respond(&buffer[..length], from.ip()) else { continue };
+        let Some((response, bytes_max)) = state.respond(&buffer[..length], from.ip()) else {
+            continue;
+        };
         let bytes = match limit.take(from.ip(), Instant::now()) {
             Verdict::Drop => continue,
             Verdict::Truncate => encode(&response.truncate()),
@@ -152,11 +161,18 @@ async fn serve_udp(socket: UdpSocket, state: &ZoneState) -> io::Error {
 /// Encodes the response, truncating it if it exceeds `bytes_max`.
 fn encode_within(response: &Message, bytes_max: u16) -> Option<Vec<u8>> {
     let bytes = encode(response)?;
-    if bytes.len() <= usize::from(bytes_max) { Some(bytes) } else { encode(&response.truncate()) }
+    if bytes.len() <= usize::from(bytes_max) {
+        Some(bytes)
+    } else {
+        encode(&response.truncate())
+    }
 }
 
 fn encode(message: &Message) -> Option<Vec<u8>> {
-    message.to_vec().inspect_err(|error| tracing::error!(%error, "cannot encode the DNS response")).ok()
+    message
+        .to_vec()
+        .inspect_err(|error| tracing::error!(%error, "cannot encode the DNS response"))
+        .ok()
 }
 
 async fn serve_tcp(listener: TcpListener, state: &Arc<ZoneState>) -> io::Error {
@@ -183,13 +199,20 @@ async fn serve_tcp(listener: TcpListener, state: &Arc<ZoneState>) -> io::Error {
     }
 }
 
-async fn serve_connection(mut stream: TcpStream, from: IpAddr, state: &ZoneState) -> io::Result<()> {
+async fn serve_connection(
+    mut stream: TcpStream,
+    from: IpAddr,
+    state: &ZoneState,
+) -> io::Result<()> {
     let mut buffer = vec![0; QUERY_BYTES_MAX];
     for _ in 0..QUERIES_PER_CONNECTION_MAX {
         let read = async {
             let length = usize::from(stream.read_u16().await?);
             if length > QUERY_BYTES_MAX {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, "the DNS query is too large"));
+                return Err(io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    "the DNS query is too large",
+                ));
             }
             stream.read_exact(&mut buffer[..length]).await?;
             Ok(length)
@@ -199,9 +222,13 @@ async fn serve_connection(mut stream: TcpStream, from: IpAddr, state: &ZoneState
             Ok(length) => length?,
             Err(_) => return Ok(()),
         };
-        let encoded = state.respond(&buffer[..length], from).and_then(|(response, _)| encode(&response));
+        let encoded = state
+            .respond(&buffer[..length], from)
+            .and_then(|(response, _)| encode(&response));
         let Some(bytes) = encoded else { return Ok(()) };
-        let Ok(size) = u16::try_from(bytes.len()) else { return Ok(()) };
+        let Ok(size) = u16::try_from(bytes.len()) else {
+            return Ok(());
+        };
         let framed = [&size.to_be_bytes()[..], &bytes].concat();
         timeout(IO_TIMEOUT, stream.write_all(&framed)).await??;
     }

@@ -41,9 +41,16 @@ pub(super) fn respond(bytes: &[u8], context: &QueryContext) -> Option<(Message, 
         return None;
     }
     let Ok(request) = Message::from_vec(bytes) else {
-        return Some((Message::error_msg(id, OpCode::Query, ResponseCode::FormErr), UDP_BYTES_PLAIN));
+        return Some((
+            Message::error_msg(id, OpCode::Query, ResponseCode::FormErr),
+            UDP_BYTES_PLAIN,
+        ));
     };
-    let mut response = Message::new(request.metadata.id, MessageType::Response, request.metadata.op_code);
+    let mut response = Message::new(
+        request.metadata.id,
+        MessageType::Response,
+        request.metadata.op_code,
+    );
     response.metadata.recursion_desired = request.metadata.recursion_desired;
     response.queries.clone_from(&request.queries);
     let mut bytes_max = UDP_BYTES_PLAIN;
@@ -59,7 +66,12 @@ pub(super) fn respond(bytes: &[u8], context: &QueryContext) -> Option<(Message, 
     }
     response.metadata.response_code = match &request.queries[..] {
         _ if request.metadata.op_code != OpCode::Query => ResponseCode::NotImp,
-        [query] => fill(&mut response, query, subnet.map(|subnet| subnet.addr()), context),
+        [query] => fill(
+            &mut response,
+            query,
+            subnet.map(|subnet| subnet.addr()),
+            context,
+        ),
         _ => ResponseCode::FormErr,
     };
     Some((response, bytes_max))
@@ -68,7 +80,9 @@ pub(super) fn respond(bytes: &[u8], context: &QueryContext) -> Option<(Message, 
 /// Returns the EDNS client subnet (RFC 7871) if the resolver is trusted.
 fn trusted_subnet(edns: &Edns, context: &QueryContext) -> Option<ClientSubnet> {
     match edns.option(EdnsCode::Subnet) {
-        Some(EdnsOption::Subnet(subnet)) if context.dns_table.trusts(context.client_ip) => Some(*subnet),
+        Some(EdnsOption::Subnet(subnet)) if context.dns_table.trusts(context.client_ip) => {
+            Some(*subnet)
+        }
         _ => None,
     }
 }
@@ -107,9 +121,12 @@ fn fill(
     context: &QueryContext,
 ) -> ResponseCode {
     let spec = &context.dns_table.spec;
-    let Ok(zone) = absolute(&spec.zone) else { return ResponseCode::ServFail };
+    let Ok(zone) = absolute(&spec.zone) else {
+        return ResponseCode::ServFail;
+    };
     let transfer = matches!(query.query_type(), RecordType::AXFR | RecordType::IXFR);
-    let in_zone = zone.zone_of(query.name()) && matches!(query.query_class(), DNSClass::IN | DNSClass::ANY);
+    let in_zone =
+        zone.zone_of(query.name()) && matches!(query.query_class(), DNSClass::IN | DNSClass::ANY);
     if transfer || !in_zone {
         return ResponseCode::Refused;
     }
@@ -119,12 +136,19 @@ fn fill(
     let name = query.name().clone();
     let wants = |kind| query.query_type() == kind || query.query_type() == RecordType::ANY;
     let mut add = |data| {
-        response.answers.push(Record::from_rdata(name.clone(), ttl_s, data));
+        response
+            .answers
+            .push(Record::from_rdata(name.clone(), ttl_s, data));
     };
     let is_service = matches!(node, Node::Service | Node::Apex { is_service: true });
     if is_service && wants(RecordType::A) {
-        let region = context.dns_table.region_of(subnet.unwrap_or(context.client_ip));
-        if let Some((_, gateway)) = context.dns_table.pick(region, context.unreachable, context.random)
+        let region = context
+            .dns_table
+            .region_of(subnet.unwrap_or(context.client_ip));
+        if let Some((_, gateway)) =
+            context
+                .dns_table
+                .pick(region, context.unreachable, context.random)
             && let IpAddr::V4(address) = gateway.address
         {
             add(RData::A(A(address)));
@@ -137,7 +161,12 @@ fn fill(
     }
     if matches!(node, Node::Apex { .. }) {
         if wants(RecordType::NS) {
-            for name in context.dns_table.gateways.keys().filter_map(|host| server_name(host, &zone)) {
+            for name in context
+                .dns_table
+                .gateways
+                .keys()
+                .filter_map(|host| server_name(host, &zone))
+            {
                 add(RData::NS(NS(name)));
             }
         }
@@ -150,18 +179,30 @@ fn fill(
     if response.answers.is_empty()
         && let Some(soa) = soa(&zone, context)
     {
-        response.authorities.push(Record::from_rdata(zone, ttl_s, RData::SOA(soa)));
+        response
+            .authorities
+            .push(Record::from_rdata(zone, ttl_s, RData::SOA(soa)));
     }
-    if matches!(node, Node::Missing) { ResponseCode::NXDomain } else { ResponseCode::NoError }
+    if matches!(node, Node::Missing) {
+        ResponseCode::NXDomain
+    } else {
+        ResponseCode::NoError
+    }
 }
 
 fn lookup(name: &Name, zone: &Name, context: &QueryContext) -> Node {
     let spec = &context.dns_table.spec;
     if name == zone {
-        return Node::Apex { is_service: spec.names.contains("@") };
+        return Node::Apex {
+            is_service: spec.names.contains("@"),
+        };
     }
     let child = |label: &str| Name::from_str(label).and_then(|label| label.append_domain(zone));
-    if spec.names.iter().any(|label| child(label).is_ok_and(|child| child == *name)) {
+    if spec
+        .names
+        .iter()
+        .any(|label| child(label).is_ok_and(|child| child == *name))
+    {
         return Node::Service;
     }
     let mut servers = context.dns_table.gateways.iter();
@@ -179,16 +220,23 @@ fn absolute(zone: &str) -> Result<Name, hickory_proto::ProtoError> {
 
 /// Host name of a gateway's name server.
 fn server_name(host: &HostId, zone: &Name) -> Option<Name> {
-    Name::from_str(&format!("ns-{host}")).and_then(|name| name.append_domain(zone)).ok()
+    Name::from_str(&format!("ns-{host}"))
+        .and_then(|name| name.append_domain(zone))
+        .ok()
 }
 
 fn soa(zone: &Name, context: &QueryContext) -> Option<SOA> {
     let server = server_name(context.local_host, zone)?;
-    let mailbox = Name::from_str("hostmaster").and_then(|name| name.append_domain(zone)).ok()?;
+    let mailbox = Name::from_str("hostmaster")
+        .and_then(|name| name.append_domain(zone))
+        .ok()?;
     // Serial numbers wrap at 32 bits (RFC 1982), so the low half of the revision suffices.
-    let serial = u32::try_from(context.dns_table.serial.0 & u64::from(u32::MAX)).unwrap_or_default();
+    let serial =
+        u32::try_from(context.dns_table.serial.0 & u64::from(u32::MAX)).unwrap_or_default();
     let negative_s = u32::from(context.dns_table.spec.ttl_s);
-    Some(SOA::new(server, mailbox, serial, REFRESH_S, RETRY_S, EXPIRE_S, negative_s))
+    Some(SOA::new(
+        server, mailbox, serial, REFRESH_S, RETRY_S, EXPIRE_S, negative_s,
+    ))
 }
 
 #[cfg(test)]

@@ -14,12 +14,9 @@ fn parts(method: &str, target: &str, headers: &[(&str, &str)]) -> request::Parts
 
 fn serialize(parts: &request::Parts, origin: &Origin) -> String {
     let mut out = Vec::new();
-    ValidRequest::new(parts).unwrap_or_else(|r| panic!("{}", r.detail)).write(
-        &mut out,
-        origin,
-        &trace(parts),
-        None,
-    );
+    ValidRequest::new(parts)
+        .unwrap_or_else(|r| panic!("{}", r.detail))
+        .write(&mut out, origin, &trace(parts), None);
     String::from_utf8(out).unwrap()
 }
 
@@ -28,7 +25,11 @@ fn trace(parts: &request::Parts) -> TraceContext {
 }
 
 fn client() -> Origin {
-    Origin::Client { address: "10.0.0.9".to_owned(), is_external: true, has_api_key: false }
+    Origin::Client {
+        address: "10.0.0.9".to_owned(),
+        is_external: true,
+        has_api_key: false,
+    }
 }
 
 const TRACE: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-00";
@@ -68,14 +69,33 @@ fn reserializes_request() {
 
 #[test]
 fn keeps_forwarded_for_from_gateway() {
-    let parts = parts("GET", "/", &[("host", "h"), ("x-forwarded-for", "1.2.3.4"), ("dujiang-hop", "1")]);
+    let parts = parts(
+        "GET",
+        "/",
+        &[
+            ("host", "h"),
+            ("x-forwarded-for", "1.2.3.4"),
+            ("dujiang-hop", "1"),
+        ],
+    );
     let text = serialize(&parts, &Origin::Gateway);
-    assert!(text.contains("x-forwarded-for: 1.2.3.4\r\n") && !text.contains("dujiang-hop"), "{text}");
+    assert!(
+        text.contains("x-forwarded-for: 1.2.3.4\r\n") && !text.contains("dujiang-hop"),
+        "{text}"
+    );
 }
 
 #[test]
 fn new_trace_drops_tracestate() {
-    let parts = parts("GET", "/", &[("host", "h"), ("traceparent", "00-0-0-01"), ("tracestate", "a=b")]);
+    let parts = parts(
+        "GET",
+        "/",
+        &[
+            ("host", "h"),
+            ("traceparent", "00-0-0-01"),
+            ("tracestate", "a=b"),
+        ],
+    );
     let text = serialize(&parts, &client());
     assert!(
         text.contains("traceparent: 00-00000000000000050000000000000005-0000000000000005-00\r\n"),
@@ -86,25 +106,53 @@ fn new_trace_drops_tracestate() {
 
 #[test]
 fn rejects_ambiguous_requests() {
-    let rejected = |parts: &request::Parts| ValidRequest::new(parts).err().map(|rejection| rejection.code);
+    let rejected = |parts: &request::Parts| {
+        ValidRequest::new(parts)
+            .err()
+            .map(|rejection| rejection.code)
+    };
     let invalid = Some(Code::RequestInvalid);
     assert_eq!(rejected(&parts("GET", "/", &[])), invalid);
-    assert_eq!(rejected(&parts("GET", "/", &[("host", "a"), ("host", "a")])), invalid);
+    assert_eq!(
+        rejected(&parts("GET", "/", &[("host", "a"), ("host", "a")])),
+        invalid
+    );
     assert_eq!(rejected(&parts("GET", "/", &[("host", "a/b")])), invalid);
     assert_eq!(rejected(&parts("GET", "/", &[("host", "a b")])), invalid);
     assert_eq!(rejected(&parts("GET", "/", &[("host", "user@a")])), invalid);
-    assert_eq!(rejected(&parts("GET", "http://other/", &[("host", "a")])), invalid);
-    assert_eq!(rejected(&parts("OPTIONS", "*", &[("host", "a")])), invalid);
     assert_eq!(
-        rejected(&parts("POST", "/", &[("host", "a"), ("transfer-encoding", "gzip, chunked")])),
+        rejected(&parts("GET", "http://other/", &[("host", "a")])),
         invalid
     );
-    let twice = [("host", "a"), ("transfer-encoding", "chunked"), ("transfer-encoding", "chunked")];
+    assert_eq!(rejected(&parts("OPTIONS", "*", &[("host", "a")])), invalid);
+    assert_eq!(
+        rejected(&parts(
+            "POST",
+            "/",
+            &[("host", "a"), ("transfer-encoding", "gzip, chunked")]
+        )),
+        invalid
+    );
+    let twice = [
+        ("host", "a"),
+        ("transfer-encoding", "chunked"),
+        ("transfer-encoding", "chunked"),
+    ];
     assert_eq!(rejected(&parts("POST", "/", &twice)), invalid);
-    let both = [("host", "a"), ("transfer-encoding", "chunked"), ("content-length", "3")];
+    let both = [
+        ("host", "a"),
+        ("transfer-encoding", "chunked"),
+        ("content-length", "3"),
+    ];
     assert_eq!(rejected(&parts("POST", "/", &both)), invalid);
-    assert_eq!(rejected(&parts("TRACE", "/", &[("host", "a")])), Some(Code::MethodNotAllowed));
-    assert_eq!(rejected(&parts("CONNECT", "a:1", &[("host", "a:1")])), Some(Code::MethodNotAllowed));
+    assert_eq!(
+        rejected(&parts("TRACE", "/", &[("host", "a")])),
+        Some(Code::MethodNotAllowed)
+    );
+    assert_eq!(
+        rejected(&parts("CONNECT", "a:1", &[("host", "a:1")])),
+        Some(Code::MethodNotAllowed)
+    );
     assert_eq!(rejected(&parts("GET", "/", &[("host", "[::1]:80")])), None);
 }
 
@@ -137,7 +185,10 @@ fn recognizes_reads_and_keyed_writes() {
     assert!(!retryable("POST", &[]) && !retryable("PUT", &[]) && !retryable("DELETE", &[]));
     assert!(retryable("POST", &[("idempotency-key", "k")]));
     assert!(!retryable("POST", &[("idempotency-key", "")]));
-    assert!(!retryable("POST", &[("idempotency-key", "k"), ("idempotency-key", "l")]));
+    assert!(!retryable(
+        "POST",
+        &[("idempotency-key", "k"), ("idempotency-key", "l")]
+    ));
 }
 
 proptest! {

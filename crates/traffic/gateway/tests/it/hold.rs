@@ -10,10 +10,16 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use crate::support::{
-    Action, Fixture, Instance, RawClient, TIMEOUT, customer, get, host, post, table, unit, wait_until,
+    Action, Fixture, Instance, RawClient, TIMEOUT, customer, get, host, post, table, unit,
+    wait_until,
 };
 
-fn moving(version: u64, instances: &[std::net::SocketAddr], mode: Mode, epoch: u64) -> RoutingTable {
+fn moving(
+    version: u64,
+    instances: &[std::net::SocketAddr],
+    mode: Mode,
+    epoch: u64,
+) -> RoutingTable {
     let mut table = table(version, instances);
     (table.units[0].mode, table.units[0].epoch) = (mode, Epoch(epoch));
     table
@@ -33,7 +39,9 @@ async fn move_under_load_loses_no_request() {
             while stop.load(Ordering::Relaxed) == 0 {
                 // Half of the clients send no idempotency key, so their requests must not be retried.
                 let key = (n % 2 == 0).then(|| format!("{n}-{served}"));
-                let response = client.request(&post("/pay", &customer(true), key.as_deref(), "x")).await;
+                let response = client
+                    .request(&post("/pay", &customer(true), key.as_deref(), "x"))
+                    .await;
                 assert_eq!(response.status, 200, "{response:?}");
                 served += 1;
             }
@@ -42,7 +50,9 @@ async fn move_under_load_loses_no_request() {
     }
     for round in 0..5 {
         let version = 2 + round * 2;
-        fixture.publish(moving(version, &[old.address], Mode::Hold, 1 + round)).await;
+        fixture
+            .publish(moving(version, &[old.address], Mode::Hold, 1 + round))
+            .await;
         wait_until("the unit is drained", || {
             let drained = |r: &dujiang_api::report::GatewayReport| {
                 r.table == Revision(version) && r.in_flight.get(&unit("unit-1")) == Some(&0)
@@ -58,22 +68,44 @@ async fn move_under_load_loses_no_request() {
             "nothing is forwarded after the report"
         );
         let home = if round % 2 == 0 { &new } else { &old };
-        fixture.publish(moving(version + 1, &[home.address], Mode::Forward, 2 + round)).await;
-        wait_until("it serves again", || old.requests().len() + new.requests().len() > before + 16).await;
+        fixture
+            .publish(moving(
+                version + 1,
+                &[home.address],
+                Mode::Forward,
+                2 + round,
+            ))
+            .await;
+        wait_until("it serves again", || {
+            old.requests().len() + new.requests().len() > before + 16
+        })
+        .await;
     }
     stop.store(1, Ordering::Relaxed);
     let mut served = 0;
     while let Some(count) = clients.join_next().await {
         served += count.unwrap();
     }
-    assert_eq!(old.requests().len() + new.requests().len(), served, "each exactly once");
+    assert_eq!(
+        old.requests().len() + new.requests().len(),
+        served,
+        "each exactly once"
+    );
     let epochs: Vec<u64> = new
         .requests()
         .iter()
         .map(|received| received.header("dujiang-epoch").unwrap().parse().unwrap())
         .collect();
-    assert!(epochs.iter().all(|epoch| [2, 4, 6].contains(epoch)), "the new home only sees its own epochs");
-    assert!(fixture.metric("dujiang_gateway_hold_duration_seconds_count").await >= 16.0);
+    assert!(
+        epochs.iter().all(|epoch| [2, 4, 6].contains(epoch)),
+        "the new home only sees its own epochs"
+    );
+    assert!(
+        fixture
+            .metric("dujiang_gateway_hold_duration_seconds_count")
+            .await
+            >= 16.0
+    );
     assert!(fixture.metric("dujiang_gateway_held_requests").await < 1.0);
 }
 
@@ -83,12 +115,19 @@ async fn hold_does_not_affect_other_units() {
     let fixture = Fixture::start(moving(1, &[instance.address], Mode::Hold, 1)).await;
     let mut held = RawClient::connect(fixture.clients()).await;
     held.send(get("/x", &customer(true))).await;
-    fixture.metric_reaches("dujiang_gateway_held_requests", 1.0).await;
+    fixture
+        .metric_reaches("dujiang_gateway_held_requests", 1.0)
+        .await;
     let mut other = RawClient::connect(fixture.clients()).await;
     for _ in 0..50 {
-        assert_eq!(other.request(&get("/x", &customer(false))).await.status, 200);
+        assert_eq!(
+            other.request(&get("/x", &customer(false))).await.status,
+            200
+        );
     }
-    fixture.publish(moving(2, &[instance.address], Mode::Forward, 1)).await;
+    fixture
+        .publish(moving(2, &[instance.address], Mode::Forward, 1))
+        .await;
     assert_eq!(held.response(false).await.unwrap().status, 200);
 }
 
@@ -106,10 +145,15 @@ async fn enforces_hold_timeout_and_queue_limit() {
         client.send(post("/x", &customer(true), None, "x")).await;
         waiting.push(client);
     }
-    fixture.metric_reaches("dujiang_gateway_held_requests", 3.0).await;
+    fixture
+        .metric_reaches("dujiang_gateway_held_requests", 3.0)
+        .await;
     let mut client = RawClient::connect(fixture.clients()).await;
     let response = client.request(&get("/x", &customer(true))).await;
-    assert_eq!((response.code(), response.header("retry-after")), (Some(Code::Overloaded), Some("1")));
+    assert_eq!(
+        (response.code(), response.header("retry-after")),
+        (Some(Code::Overloaded), Some("1"))
+    );
     for client in &mut waiting {
         let response = client.response(false).await.unwrap();
         assert_eq!(
@@ -126,18 +170,31 @@ async fn disconnect_releases_hold_permit() {
     let instance = Instance::ok().await;
     let fixture = Fixture::start(moving(1, &[instance.address], Mode::Hold, 1)).await;
     let mut client = RawClient::connect(fixture.clients()).await;
-    client.send(post("/x", &customer(true), Some("k"), "x")).await;
-    fixture.metric_reaches("dujiang_gateway_held_requests", 1.0).await;
+    client
+        .send(post("/x", &customer(true), Some("k"), "x"))
+        .await;
+    fixture
+        .metric_reaches("dujiang_gateway_held_requests", 1.0)
+        .await;
     drop(client);
     let deadline = Instant::now() + TIMEOUT;
     while fixture.metric("dujiang_gateway_held_requests").await > 0.0 {
         assert!(Instant::now() < deadline);
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    fixture.publish(moving(2, &[instance.address], Mode::Forward, 1)).await;
+    fixture
+        .publish(moving(2, &[instance.address], Mode::Forward, 1))
+        .await;
     let mut next = RawClient::connect(fixture.clients()).await;
-    assert_eq!(next.request(&get("/next", &customer(true))).await.status, 200);
-    assert_eq!(instance.requests().len(), 1, "the abandoned request is not executed");
+    assert_eq!(
+        next.request(&get("/next", &customer(true))).await.status,
+        200
+    );
+    assert_eq!(
+        instance.requests().len(),
+        1,
+        "the abandoned request is not executed"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -155,18 +212,30 @@ async fn retries_unexecuted_requests() {
     let response = client.request(&post("/pay", "c1", None, "body")).await;
     assert_eq!((response.status, response.text()), (200, "paid"));
     assert_eq!(
-        instance.requests().iter().map(|received| &received.body[..]).collect::<Vec<_>>(),
+        instance
+            .requests()
+            .iter()
+            .map(|received| &received.body[..])
+            .collect::<Vec<_>>(),
         [b"body"; 4]
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn forwards_other_problems() {
-    for code in [Code::Rejected, Code::IdempotencyInProgress, Code::OutcomeUnknown, Code::Internal] {
+    for code in [
+        Code::Rejected,
+        Code::IdempotencyInProgress,
+        Code::OutcomeUnknown,
+        Code::Internal,
+    ] {
         let instance = Instance::start(move |_, _| Action::Problem(code)).await;
         let fixture = Fixture::start(table(1, &[instance.address])).await;
         let mut client = RawClient::connect(fixture.clients()).await;
-        assert_eq!(client.request(&post("/pay", "c1", None, "x")).await.code(), Some(code));
+        assert_eq!(
+            client.request(&post("/pay", "c1", None, "x")).await.code(),
+            Some(code)
+        );
         assert_eq!(instance.requests().len(), 1);
     }
 }
@@ -177,7 +246,9 @@ async fn holds_until_instance_starts() {
     let fixture = Fixture::start(table(1, &[address])).await;
     let mut client = RawClient::connect(fixture.clients()).await;
     client.send(post("/pay", &customer(true), None, "x")).await;
-    fixture.metric_reaches("dujiang_gateway_held_requests", 1.0).await;
+    fixture
+        .metric_reaches("dujiang_gateway_held_requests", 1.0)
+        .await;
     let instance = Instance::start_at(address, |_, _| Action::Ok("up")).await;
     assert_eq!(client.response(false).await.unwrap().text(), "up");
     assert_eq!(instance.requests().len(), 1);
@@ -194,12 +265,22 @@ async fn holds_until_failover() {
     let fixture = Fixture::start(away.clone()).await;
     let mut client = RawClient::connect(fixture.clients()).await;
     client.send(post("/pay", &customer(true), None, "x")).await;
-    fixture.metric_reaches("dujiang_gateway_held_requests", 1.0).await;
+    fixture
+        .metric_reaches("dujiang_gateway_held_requests", 1.0)
+        .await;
     let mut electing = away.clone();
-    (electing.version, electing.units[0].mode, electing.units[0].epoch) = (Revision(2), Mode::Hold, Epoch(2));
+    (
+        electing.version,
+        electing.units[0].mode,
+        electing.units[0].epoch,
+    ) = (Revision(2), Mode::Hold, Epoch(2));
     fixture.publish(electing).await;
     let mut elected = away;
-    (elected.version, elected.units[0].home, elected.units[0].epoch) = (Revision(3), host("a"), Epoch(2));
+    (
+        elected.version,
+        elected.units[0].home,
+        elected.units[0].epoch,
+    ) = (Revision(3), host("a"), Epoch(2));
     fixture.publish(elected).await;
     assert_eq!(client.response(false).await.unwrap().status, 200);
     assert_eq!(instance.last().header("dujiang-epoch"), Some("2"));
@@ -213,20 +294,39 @@ async fn abandons_frozen_home_after_failover() {
     let mut away = table(1, &[instance.address]);
     away.units[0].home = host("b");
     away.mesh.insert(host("b"), frozen.address);
-    let fixture =
-        Fixture::start_with(away.clone(), |o| o.limits.first_byte_max = Duration::from_secs(3)).await;
-    let (mut keyed, mut unkeyed) =
-        (RawClient::connect(fixture.clients()).await, RawClient::connect(fixture.clients()).await);
-    keyed.send(post("/keyed", &customer(true), Some("k"), "x")).await;
-    unkeyed.send(post("/unkeyed", &customer(true), None, "x")).await;
+    let fixture = Fixture::start_with(away.clone(), |o| {
+        o.limits.first_byte_max = Duration::from_secs(3)
+    })
+    .await;
+    let (mut keyed, mut unkeyed) = (
+        RawClient::connect(fixture.clients()).await,
+        RawClient::connect(fixture.clients()).await,
+    );
+    keyed
+        .send(post("/keyed", &customer(true), Some("k"), "x"))
+        .await;
+    unkeyed
+        .send(post("/unkeyed", &customer(true), None, "x"))
+        .await;
     wait_until("both are sent", || frozen.requests().len() == 2).await;
     let mut elected = away;
-    (elected.version, elected.units[0].home, elected.units[0].epoch) = (Revision(2), host("a"), Epoch(2));
+    (
+        elected.version,
+        elected.units[0].home,
+        elected.units[0].epoch,
+    ) = (Revision(2), host("a"), Epoch(2));
     fixture.publish(elected).await;
     assert_eq!(keyed.response(false).await.unwrap().status, 200);
-    assert_eq!(unkeyed.response(false).await.unwrap().code(), Some(Code::OutcomeUnknown));
     assert_eq!(
-        instance.requests().iter().map(|received| received.line().to_owned()).collect::<Vec<_>>(),
+        unkeyed.response(false).await.unwrap().code(),
+        Some(Code::OutcomeUnknown)
+    );
+    assert_eq!(
+        instance
+            .requests()
+            .iter()
+            .map(|received| received.line().to_owned())
+            .collect::<Vec<_>>(),
         ["POST /keyed HTTP/1.1"]
     );
 }
@@ -248,8 +348,13 @@ async fn limits_in_flight_requests_per_unit() {
         clients.push(client);
     }
     // Three are held. The other two may still be in the TLS handshake.
-    fixture.metric_reaches("dujiang_gateway_held_requests", 3.0).await;
-    wait_until("two requests are in flight", || instance.requests().len() == 2).await;
+    fixture
+        .metric_reaches("dujiang_gateway_held_requests", 3.0)
+        .await;
+    wait_until("two requests are in flight", || {
+        instance.requests().len() == 2
+    })
+    .await;
     gate_handle.add_permits(5);
     for client in &mut clients {
         assert_eq!(client.response(false).await.unwrap().status, 200);
@@ -268,12 +373,18 @@ async fn shutdown_drains_in_flight_requests() {
     idle.response(false).await.unwrap();
     let mut client = RawClient::connect(fixture.clients()).await;
     client.send(post("/pay", "c1", None, "x")).await;
-    wait_until("the request is in flight", || instance.requests().len() == 2).await;
+    wait_until("the request is in flight", || {
+        instance.requests().len() == 2
+    })
+    .await;
     let gateway = fixture.gateway.take().unwrap();
     let stopping = tokio::task::spawn_blocking(move || gateway.stop());
     assert!(idle.is_closed().await);
     gate_handle.add_permits(1);
     let response = client.response(false).await.unwrap();
-    assert_eq!((response.status, response.header("connection")), (200, Some("close")));
+    assert_eq!(
+        (response.status, response.header("connection")),
+        (200, Some("close"))
+    );
     stopping.await.unwrap();
 }

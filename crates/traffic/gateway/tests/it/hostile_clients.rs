@@ -13,15 +13,30 @@ const AMBIGUOUS: &[(&str, &str)] = &[
         "two lengths that differ",
         "POST /x HTTP/1.1\r\nHost: b\r\nx-customer: c1\r\nContent-Length: 3\r\nContent-Length: 4\r\n\r\nabcd",
     ),
-    ("length list", "POST /x HTTP/1.1\r\nHost: b\r\nx-customer: c1\r\nContent-Length: 3, 3\r\n\r\nabc"),
-    ("signed length", "POST /x HTTP/1.1\r\nHost: b\r\nx-customer: c1\r\nContent-Length: +3\r\n\r\nabc"),
-    ("negative length", "POST /x HTTP/1.1\r\nHost: b\r\nx-customer: c1\r\nContent-Length: -3\r\n\r\nabc"),
-    ("hexadecimal length", "POST /x HTTP/1.1\r\nHost: b\r\nx-customer: c1\r\nContent-Length: 0x3\r\n\r\nabc"),
+    (
+        "length list",
+        "POST /x HTTP/1.1\r\nHost: b\r\nx-customer: c1\r\nContent-Length: 3, 3\r\n\r\nabc",
+    ),
+    (
+        "signed length",
+        "POST /x HTTP/1.1\r\nHost: b\r\nx-customer: c1\r\nContent-Length: +3\r\n\r\nabc",
+    ),
+    (
+        "negative length",
+        "POST /x HTTP/1.1\r\nHost: b\r\nx-customer: c1\r\nContent-Length: -3\r\n\r\nabc",
+    ),
+    (
+        "hexadecimal length",
+        "POST /x HTTP/1.1\r\nHost: b\r\nx-customer: c1\r\nContent-Length: 0x3\r\n\r\nabc",
+    ),
     (
         "endless length",
         "POST /x HTTP/1.1\r\nHost: b\r\nx-customer: c1\r\nContent-Length: 99999999999999999999999\r\n\r\nabc",
     ),
-    ("empty length", "POST /x HTTP/1.1\r\nHost: b\r\nx-customer: c1\r\nContent-Length: \r\n\r\nabc"),
+    (
+        "empty length",
+        "POST /x HTTP/1.1\r\nHost: b\r\nx-customer: c1\r\nContent-Length: \r\n\r\nabc",
+    ),
     (
         "unknown coding",
         "POST /x HTTP/1.1\r\nHost: b\r\nx-customer: c1\r\nTransfer-Encoding: xchunked\r\n\r\n0\r\n\r\n",
@@ -50,26 +65,71 @@ const AMBIGUOUS: &[(&str, &str)] = &[
         "space before a colon",
         "POST /x HTTP/1.1\r\nHost: b\r\nx-customer: c1\r\nContent-Length : 3\r\n\r\nabc",
     ),
-    ("space before a name", "GET /x HTTP/1.1\r\nHost: b\r\n x-customer: c1\r\n\r\n"),
-    ("folded line", "GET /x HTTP/1.1\r\nHost: b\r\nx-customer: c1\r\n c2\r\n\r\n"),
+    (
+        "space before a name",
+        "GET /x HTTP/1.1\r\nHost: b\r\n x-customer: c1\r\n\r\n",
+    ),
+    (
+        "folded line",
+        "GET /x HTTP/1.1\r\nHost: b\r\nx-customer: c1\r\n c2\r\n\r\n",
+    ),
     (
         "folded coding",
         "POST /x HTTP/1.1\r\nHost: b\r\nx-customer: c1\r\nTransfer-Encoding:\r\n chunked\r\n\r\n0\r\n\r\n",
     ),
-    ("bare carriage return", "GET /x HTTP/1.1\r\nHost: b\r\nx-customer: c1\rX: y\r\n\r\n"),
-    ("zero byte", "GET /x HTTP/1.1\r\nHost: b\r\nx-customer: c\x001\r\n\r\n"),
-    ("zero byte in a name", "GET /x HTTP/1.1\r\nHost: b\r\nx-cust\x00omer: c1\r\n\r\n"),
-    ("empty name", "GET /x HTTP/1.1\r\nHost: b\r\nx-customer: c1\r\n: x\r\n\r\n"),
-    ("line without a colon", "GET /x HTTP/1.1\r\nHost: b\r\nx-customer: c1\r\nnonsense\r\n\r\n"),
+    (
+        "bare carriage return",
+        "GET /x HTTP/1.1\r\nHost: b\r\nx-customer: c1\rX: y\r\n\r\n",
+    ),
+    (
+        "zero byte",
+        "GET /x HTTP/1.1\r\nHost: b\r\nx-customer: c\x001\r\n\r\n",
+    ),
+    (
+        "zero byte in a name",
+        "GET /x HTTP/1.1\r\nHost: b\r\nx-cust\x00omer: c1\r\n\r\n",
+    ),
+    (
+        "empty name",
+        "GET /x HTTP/1.1\r\nHost: b\r\nx-customer: c1\r\n: x\r\n\r\n",
+    ),
+    (
+        "line without a colon",
+        "GET /x HTTP/1.1\r\nHost: b\r\nx-customer: c1\r\nnonsense\r\n\r\n",
+    ),
     ("no host", "GET /x HTTP/1.1\r\nx-customer: c1\r\n\r\n"),
-    ("two hosts", "GET /x HTTP/1.1\r\nHost: b\r\nHost: evil\r\nx-customer: c1\r\n\r\n"),
-    ("host with a path", "GET /x HTTP/1.1\r\nHost: b/../evil\r\nx-customer: c1\r\n\r\n"),
-    ("another host in the target", "GET http://evil/x HTTP/1.1\r\nHost: b\r\nx-customer: c1\r\n\r\n"),
-    ("spaces in the target", "GET /x y HTTP/1.1\r\nHost: b\r\nx-customer: c1\r\n\r\n"),
-    ("asterisk", "OPTIONS * HTTP/1.1\r\nHost: b\r\nx-customer: c1\r\n\r\n"),
-    ("authority as target", "GET evil:80 HTTP/1.1\r\nHost: b\r\nx-customer: c1\r\n\r\n"),
-    ("two customers", "GET /x HTTP/1.1\r\nHost: b\r\nx-customer: c1\r\nX-Customer: c2\r\n\r\n"),
-    ("unknown version", "GET /x HTTP/3.0\r\nHost: b\r\nx-customer: c1\r\n\r\n"),
+    (
+        "two hosts",
+        "GET /x HTTP/1.1\r\nHost: b\r\nHost: evil\r\nx-customer: c1\r\n\r\n",
+    ),
+    (
+        "host with a path",
+        "GET /x HTTP/1.1\r\nHost: b/../evil\r\nx-customer: c1\r\n\r\n",
+    ),
+    (
+        "another host in the target",
+        "GET http://evil/x HTTP/1.1\r\nHost: b\r\nx-customer: c1\r\n\r\n",
+    ),
+    (
+        "spaces in the target",
+        "GET /x y HTTP/1.1\r\nHost: b\r\nx-customer: c1\r\n\r\n",
+    ),
+    (
+        "asterisk",
+        "OPTIONS * HTTP/1.1\r\nHost: b\r\nx-customer: c1\r\n\r\n",
+    ),
+    (
+        "authority as target",
+        "GET evil:80 HTTP/1.1\r\nHost: b\r\nx-customer: c1\r\n\r\n",
+    ),
+    (
+        "two customers",
+        "GET /x HTTP/1.1\r\nHost: b\r\nx-customer: c1\r\nX-Customer: c2\r\n\r\n",
+    ),
+    (
+        "unknown version",
+        "GET /x HTTP/3.0\r\nHost: b\r\nx-customer: c1\r\n\r\n",
+    ),
     ("HTTP/0.9", "GET /x\r\n\r\n"),
     ("TLS", "\x16\x03\x01\x02\x00\x01\x00\x01\x7f\x03\x03"),
     ("garbage", "\u{fffd}\u{fffd}\u{1}\u{2}\r\n\r\n"),
@@ -82,10 +142,16 @@ async fn rejects_ambiguous_requests() {
     for (name, bytes) in AMBIGUOUS {
         let mut client = RawClient::connect(fixture.clients()).await;
         client.send(bytes).await;
-        let response = client.response(false).await.unwrap_or_else(|| panic!("{name}: no response"));
+        let response = client
+            .response(false)
+            .await
+            .unwrap_or_else(|| panic!("{name}: no response"));
         let code = response.code();
         assert!(
-            matches!((response.status, code), (400, Some(Code::RequestInvalid | Code::RoutingKeyMissing))),
+            matches!(
+                (response.status, code),
+                (400, Some(Code::RequestInvalid | Code::RoutingKeyMissing))
+            ),
             "{name}: {response:?}"
         );
         assert_eq!(instance.requests().len(), 0, "{name}");
@@ -118,7 +184,11 @@ async fn rejects_invalid_chunks() {
         client.send(body).await;
         // hyper closes some of these connections without responding.
         if let Some(response) = client.response(false).await {
-            assert_eq!(response.code(), Some(Code::RequestInvalid), "{body:?}: {response:?}");
+            assert_eq!(
+                response.code(),
+                Some(Code::RequestInvalid),
+                "{body:?}: {response:?}"
+            );
         }
         assert_eq!(instance.requests().len(), 0, "{body:?}");
     }
@@ -129,9 +199,10 @@ async fn prevents_cl_te_smuggling() {
     let instance = Instance::ok().await;
     let fixture = Fixture::start(table(1, &[instance.address])).await;
     let smuggled = get("/smuggled", "c1");
-    for order in
-        ["content-length: 6\r\ntransfer-encoding: chunked", "transfer-encoding: chunked\r\ncontent-length: 6"]
-    {
+    for order in [
+        "content-length: 6\r\ntransfer-encoding: chunked",
+        "transfer-encoding: chunked\r\ncontent-length: 6",
+    ] {
         let mut client = RawClient::connect(fixture.clients()).await;
         client
             .send(format!(
@@ -140,11 +211,9 @@ async fn prevents_cl_te_smuggling() {
             .await;
         let response = client.response(false).await;
         // RFC 9112, section 6.1: Transfer-Encoding takes precedence and the connection must be closed.
-        assert!(
-            response.is_none_or(
-                |response| response.status == 200 || response.code() == Some(Code::RequestInvalid)
-            )
-        );
+        assert!(response.is_none_or(
+            |response| response.status == 200 || response.code() == Some(Code::RequestInvalid)
+        ));
         assert!(client.is_closed().await);
     }
     assert!(
@@ -153,7 +222,12 @@ async fn prevents_cl_te_smuggling() {
             .iter()
             .all(|received| received.line() == "POST /x HTTP/1.1" && received.body.is_empty())
     );
-    assert!(instance.requests().iter().all(|received| received.header("transfer-encoding").is_none()));
+    assert!(
+        instance
+            .requests()
+            .iter()
+            .all(|received| received.header("transfer-encoding").is_none())
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -161,12 +235,19 @@ async fn rejects_only_malformed_pipelined_request() {
     let instance = Instance::ok().await;
     let fixture = Fixture::start(table(1, &[instance.address])).await;
     let mut client = RawClient::connect(fixture.clients()).await;
-    client.send(format!("{}GARBAGE\r\n\r\n", get("/x", "c1"))).await;
+    client
+        .send(format!("{}GARBAGE\r\n\r\n", get("/x", "c1")))
+        .await;
     assert_eq!(client.response(false).await.unwrap().status, 200);
     let response = client.response(false).await.unwrap();
-    assert_eq!((response.code(), response.header("connection")), (Some(Code::RequestInvalid), Some("close")));
+    assert_eq!(
+        (response.code(), response.header("connection")),
+        (Some(Code::RequestInvalid), Some("close"))
+    );
     assert!(client.is_closed().await);
-    fixture.metric_reaches("dujiang_gateway_malformed_requests_total", 1.0).await;
+    fixture
+        .metric_reaches("dujiang_gateway_malformed_requests_total", 1.0)
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -176,8 +257,14 @@ async fn rejects_oversized_heads_and_bodies() {
     let long = "a".repeat(100 << 10);
     let many = "x: y\r\n".repeat(1000);
     for (request, statuses) in [
-        (get("/x", "c1").replace("host", &format!("x-long: {long}\r\nhost")), &[431][..]),
-        (get("/x", "c1").replace("host", &format!("{many}host")), &[431]),
+        (
+            get("/x", "c1").replace("host", &format!("x-long: {long}\r\nhost")),
+            &[431][..],
+        ),
+        (
+            get("/x", "c1").replace("host", &format!("{many}host")),
+            &[431],
+        ),
         (get(&format!("/{long}"), "c1"), &[431, 414]),
         (long.clone(), &[431, 400]),
     ] {
@@ -188,12 +275,19 @@ async fn rejects_oversized_heads_and_bodies() {
         assert!(response.code().is_some());
     }
     let mut client = RawClient::connect(fixture.clients()).await;
-    client.send(post("/x", "c1", None, "").replace("content-length: 0", "content-length: 9000000")).await;
+    client
+        .send(post("/x", "c1", None, "").replace("content-length: 0", "content-length: 9000000"))
+        .await;
     client.send(vec![b'x'; 300_000]).await;
-    assert_eq!(client.response(false).await.unwrap().code(), Some(Code::RequestTooLarge));
+    assert_eq!(
+        client.response(false).await.unwrap().code(),
+        Some(Code::RequestTooLarge)
+    );
     // Without Content-Length, the limit is enforced while streaming.
     let mut client = RawClient::connect(fixture.clients()).await;
-    client.send("POST /x HTTP/1.1\r\nhost: b\r\nx-customer: c1\r\ntransfer-encoding: chunked\r\n\r\n").await;
+    client
+        .send("POST /x HTTP/1.1\r\nhost: b\r\nx-customer: c1\r\ntransfer-encoding: chunked\r\n\r\n")
+        .await;
     let (mut reader, mut writer) = tokio::io::split(client.stream);
     let endless = tokio::spawn(async move {
         let chunk = [b"10000\r\n".as_slice(), &vec![b'x'; 0x10000], b"\r\n"].concat();
@@ -231,11 +325,14 @@ async fn times_out_slow_clients() {
     }
     // Incomplete buffered body.
     let mut half = RawClient::connect(fixture.clients()).await;
-    half.send(post("/x", "c1", None, "").replace("content-length: 0", "content-length: 5")).await;
+    half.send(post("/x", "c1", None, "").replace("content-length: 0", "content-length: 5"))
+        .await;
     half.send("12").await;
     // Incomplete streamed body.
     let mut large = RawClient::connect(fixture.clients()).await;
-    large.send(post("/x", "c1", None, "").replace("content-length: 0", "content-length: 100000")).await;
+    large
+        .send(post("/x", "c1", None, "").replace("content-length: 0", "content-length: 100000"))
+        .await;
     large.send("12").await;
     // No data.
     let mut silent = RawClient::connect(fixture.clients()).await;
@@ -245,18 +342,38 @@ async fn times_out_slow_clients() {
     }
     for client in &mut slow {
         let response = client.response(false).await.expect("a 408 response");
-        assert_eq!((response.status, response.code()), (408, Some(Code::RequestIncomplete)));
+        assert_eq!(
+            (response.status, response.code()),
+            (408, Some(Code::RequestIncomplete))
+        );
         assert!(client.is_closed().await);
     }
     let response = half.response(false).await.unwrap();
-    assert_eq!((response.status, response.code()), (408, Some(Code::RequestIncomplete)));
+    assert_eq!(
+        (response.status, response.code()),
+        (408, Some(Code::RequestIncomplete))
+    );
     if let Some(response) = large.response(false).await {
         assert!(response.code().is_some(), "{response:?}");
     }
-    assert!(silent.response(false).await.is_none_or(|response| response.status == 408));
-    assert_eq!(good.request(&get("/x", "c1")).await.status, 200, "the idle timeout is longer");
+    assert!(
+        silent
+            .response(false)
+            .await
+            .is_none_or(|response| response.status == 408)
+    );
+    assert_eq!(
+        good.request(&get("/x", "c1")).await.status,
+        200,
+        "the idle timeout is longer"
+    );
     assert!(good.is_closed().await, "the idle timeout applies");
-    assert!(instance.requests().iter().all(|received| received.line().starts_with("GET")));
+    assert!(
+        instance
+            .requests()
+            .iter()
+            .all(|received| received.line().starts_with("GET"))
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -278,7 +395,9 @@ async fn evicts_idle_connections_at_limit() {
         assert_eq!(client.request(&get("/x", "c1")).await.status, 200);
         idle_clients.push(client);
     }
-    fixture.metric_reaches("dujiang_gateway_client_connections_accepted_total", 20.0).await;
+    fixture
+        .metric_reaches("dujiang_gateway_client_connections_accepted_total", 20.0)
+        .await;
     assert!(fixture.metric("dujiang_gateway_client_connections").await <= 10.0);
 }
 
@@ -292,18 +411,31 @@ async fn bounds_memory_with_slow_clients() {
     for n in 0..1000 {
         let mut client = RawClient::connect(fixture.clients()).await;
         if n % 2 == 0 {
-            client.send(format!("GET /x HTTP/1.1\r\nhost: b\r\nx-padding: {padding}")).await;
+            client
+                .send(format!(
+                    "GET /x HTTP/1.1\r\nhost: b\r\nx-padding: {padding}"
+                ))
+                .await;
         } else {
             client
-                .send(post("/x", "c1", None, "").replace("content-length: 0", "content-length: 60000"))
+                .send(
+                    post("/x", "c1", None, "")
+                        .replace("content-length: 0", "content-length: 60000"),
+                )
                 .await;
             client.send(vec![b'x'; 50_000]).await;
         }
         slow.push(client);
     }
-    fixture.metric_reaches("dujiang_gateway_client_connections", 1000.0).await;
+    fixture
+        .metric_reaches("dujiang_gateway_client_connections", 1000.0)
+        .await;
     let grown = resident_bytes().saturating_sub(before);
-    assert!(grown < 200 << 20, "{} MiB for 1000 slow clients", grown >> 20);
+    assert!(
+        grown < 200 << 20,
+        "{} MiB for 1000 slow clients",
+        grown >> 20
+    );
     let mut good = RawClient::connect(fixture.clients()).await;
     assert_eq!(good.request(&get("/x", "c1")).await.status, 200);
     drop(slow);
@@ -332,6 +464,10 @@ async fn admin_listener_survives_invalid_input() {
             assert!(response.status >= 400);
         }
     }
-    let ready = crate::support::admin_client().get(format!("https://{admin}/readyz")).send().await.unwrap();
+    let ready = crate::support::admin_client()
+        .get(format!("https://{admin}/readyz"))
+        .send()
+        .await
+        .unwrap();
     assert_eq!(ready.status(), 200);
 }

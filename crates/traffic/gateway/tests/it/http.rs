@@ -31,25 +31,54 @@ async fn forwards_all_response_framings() {
     let fixture = Fixture::start(table(1, &[instance.address])).await;
     let mut client = RawClient::connect(fixture.clients()).await;
     let response = client.request(&get("/length", "c1")).await;
-    assert_eq!((response.status, response.text(), response.header("etag")), (201, "hello", Some("\"1\"")));
+    assert_eq!(
+        (response.status, response.text(), response.header("etag")),
+        (201, "hello", Some("\"1\""))
+    );
     let response = client.request(&get("/chunked", "c1")).await;
     assert_eq!(
-        (response.text(), response.header("transfer-encoding"), response.header("trailer")),
+        (
+            response.text(),
+            response.header("transfer-encoding"),
+            response.header("trailer")
+        ),
         ("abcdefg", Some("chunked"), None)
     );
     assert_eq!(client.request(&get("/none", "c1")).await.status, 204);
     let response = client.request(&get("/same", "c1")).await;
-    assert_eq!((response.status, response.header("etag")), (304, Some("\"1\"")));
-    let response = client.request(&get("/head", "c1").replace("GET", "HEAD")).await;
-    assert_eq!((response.status, response.header("content-length")), (200, Some("123")));
+    assert_eq!(
+        (response.status, response.header("etag")),
+        (304, Some("\"1\""))
+    );
+    let response = client
+        .request(&get("/head", "c1").replace("GET", "HEAD"))
+        .await;
+    assert_eq!(
+        (response.status, response.header("content-length")),
+        (200, Some("123"))
+    );
     assert_eq!(client.request(&get("/early", "c1")).await.text(), "ok");
     let response = client.request(&get("/empty", "c1")).await;
-    assert_eq!((response.header("x-hop"), response.header("keep-alive"), response.text()), (None, None, ""));
+    assert_eq!(
+        (
+            response.header("x-hop"),
+            response.header("keep-alive"),
+            response.text()
+        ),
+        (None, None, "")
+    );
     // An error response to HEAD must have no body, or the connection would be out of sync.
     let rejected = client.request("HEAD /x HTTP/1.1\r\nhost: b\r\n\r\n").await;
-    assert_eq!((rejected.status, rejected.header("content-type")), (400, Some("application/problem+json")));
+    assert_eq!(
+        (rejected.status, rejected.header("content-type")),
+        (400, Some("application/problem+json"))
+    );
     assert_eq!(client.request(&get("/none", "c1")).await.status, 204);
-    assert_eq!(instance.connections(), 1, "the upstream connection is reused");
+    assert_eq!(
+        instance.connections(),
+        1,
+        "the upstream connection is reused"
+    );
     assert_eq!(instance.requests().len(), 8);
 }
 
@@ -57,8 +86,12 @@ async fn forwards_all_response_framings() {
 async fn supports_keep_alive_and_pipelining() {
     let instance = Instance::start(|received, _| {
         Action::Bytes(
-            format!("{HEAD}content-length: {}\r\n\r\n{}", received.line().len(), received.line())
-                .into_bytes(),
+            format!(
+                "{HEAD}content-length: {}\r\n\r\n{}",
+                received.line().len(),
+                received.line()
+            )
+            .into_bytes(),
         )
     })
     .await;
@@ -66,21 +99,37 @@ async fn supports_keep_alive_and_pipelining() {
     let mut client = RawClient::connect(fixture.clients()).await;
     let all: String = (0..50)
         .map(|n| {
-            if n % 3 == 0 { post(&format!("/{n}"), "c1", None, "body") } else { get(&format!("/{n}"), "c1") }
+            if n % 3 == 0 {
+                post(&format!("/{n}"), "c1", None, "body")
+            } else {
+                get(&format!("/{n}"), "c1")
+            }
         })
         .collect();
     client.send(all).await;
     for n in 0..50 {
         let response = client.response(false).await.unwrap();
-        assert!(response.text().ends_with(&format!(" /{n} HTTP/1.1")), "{}", response.text());
+        assert!(
+            response.text().ends_with(&format!(" /{n} HTTP/1.1")),
+            "{}",
+            response.text()
+        );
     }
     assert_eq!(instance.connections(), 1);
     // HTTP/1.0 and "connection: close" disable keep-alive.
-    let response = client.request(&get("/x", "c1").replace("host", "connection: close\r\nhost")).await;
+    let response = client
+        .request(&get("/x", "c1").replace("host", "connection: close\r\nhost"))
+        .await;
     assert_eq!(response.status, 200);
     assert!(client.is_closed().await);
     let mut client = RawClient::connect(fixture.clients()).await;
-    assert_eq!(client.request("GET /x HTTP/1.0\r\nx-customer: c1\r\n\r\n").await.status, 200);
+    assert_eq!(
+        client
+            .request("GET /x HTTP/1.0\r\nx-customer: c1\r\n\r\n")
+            .await
+            .status,
+        200
+    );
     assert!(client.is_closed().await);
     assert_eq!(instance.last().line(), "GET /x HTTP/1.1");
     assert_eq!(instance.last().header("host"), Some(""));
@@ -90,13 +139,33 @@ async fn supports_keep_alive_and_pipelining() {
 async fn forwards_request_bodies() {
     let instance = Instance::ok().await;
     let fixture = Fixture::start(table(1, &[instance.address])).await;
-    for size in [0, 1, 100, 16 << 10, (64 << 10) - 1, 64 << 10, (64 << 10) + 1, 1 << 20, 8 << 20] {
-        let body: String = (0..size).map(|n| char::from(b'a' + u8::try_from(n % 23).unwrap())).collect();
+    for size in [
+        0,
+        1,
+        100,
+        16 << 10,
+        (64 << 10) - 1,
+        64 << 10,
+        (64 << 10) + 1,
+        1 << 20,
+        8 << 20,
+    ] {
+        let body: String = (0..size)
+            .map(|n| char::from(b'a' + u8::try_from(n % 23).unwrap()))
+            .collect();
         let mut client = RawClient::connect(fixture.clients()).await;
-        assert_eq!(client.request(&post("/sized", "c1", None, &body)).await.status, 200, "{size}");
+        assert_eq!(
+            client
+                .request(&post("/sized", "c1", None, &body))
+                .await
+                .status,
+            200,
+            "{size}"
+        );
         let received = instance.last();
         assert!(
-            received.body == body.as_bytes() && received.header("content-length") == Some(&size.to_string()),
+            received.body == body.as_bytes()
+                && received.header("content-length") == Some(&size.to_string()),
             "{size}"
         );
         // The same in chunks of odd sizes.
@@ -104,14 +173,23 @@ async fn forwards_request_bodies() {
             .send("POST /chunked HTTP/1.1\r\nhost: b\r\nx-customer: c1\r\ntransfer-encoding: chunked\r\n\r\n")
             .await;
         for chunk in body.as_bytes().chunks(70_001) {
-            client.send([format!("{:X}\r\n", chunk.len()).as_bytes(), chunk, b"\r\n"].concat()).await;
+            client
+                .send([format!("{:X}\r\n", chunk.len()).as_bytes(), chunk, b"\r\n"].concat())
+                .await;
         }
         client.send("0\r\ntrailer: dropped\r\n\r\n").await;
         assert_eq!(client.response(false).await.unwrap().status, 200, "{size}");
         let received = instance.last();
-        assert!(received.line().contains("/chunked") && received.body == body.as_bytes(), "{size}");
+        assert!(
+            received.line().contains("/chunked") && received.body == body.as_bytes(),
+            "{size}"
+        );
         let streamed = size > 64 << 10;
-        assert_eq!(received.header("transfer-encoding"), streamed.then_some("chunked"), "{size}");
+        assert_eq!(
+            received.header("transfer-encoding"),
+            streamed.then_some("chunked"),
+            "{size}"
+        );
     }
 }
 
@@ -168,35 +246,55 @@ async fn truncated_response_is_detectable() {
         assert_eq!(client.response(false).await, None, "{bytes}");
         // HTTP/1.0 treats a clean close as the end of the body, so the connection must be reset.
         let mut client = RawClient::connect(fixture.clients()).await;
-        client.send("GET /x HTTP/1.0\r\nx-customer: c1\r\n\r\n").await;
+        client
+            .send("GET /x HTTP/1.0\r\nx-customer: c1\r\n\r\n")
+            .await;
         let mut all = Vec::new();
-        let read = tokio::time::timeout(TIMEOUT, client.stream.read_to_end(&mut all)).await.unwrap();
+        let read = tokio::time::timeout(TIMEOUT, client.stream.read_to_end(&mut all))
+            .await
+            .unwrap();
         let claims_length = String::from_utf8_lossy(&all).contains("content-length: 100");
-        assert!(read.is_err() || claims_length, "{bytes}: {:?}", String::from_utf8_lossy(&all));
+        assert!(
+            read.is_err() || claims_length,
+            "{bytes}: {:?}",
+            String::from_utf8_lossy(&all)
+        );
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sends_continue_only_for_accepted_requests() {
     let instance = Instance::ok().await;
-    let fixture =
-        Fixture::start_with(table(1, &[instance.address]), |options| options.limits.body_bytes_max = 1000)
-            .await;
+    let fixture = Fixture::start_with(table(1, &[instance.address]), |options| {
+        options.limits.body_bytes_max = 1000
+    })
+    .await;
     let head = |length: usize| {
-        post("/x", "c1", None, "")
-            .replace("content-length: 0", &format!("content-length: {length}\r\nexpect: 100-continue"))
+        post("/x", "c1", None, "").replace(
+            "content-length: 0",
+            &format!("content-length: {length}\r\nexpect: 100-continue"),
+        )
     };
     let mut client = RawClient::connect(fixture.clients()).await;
     client.send(head(4)).await;
     assert_eq!(client.response(true).await.unwrap().status, 100);
     client.send("body").await;
     assert_eq!(client.response(false).await.unwrap().status, 200);
-    assert_eq!((instance.last().header("expect"), &instance.last().body[..]), (None, &b"body"[..]));
+    assert_eq!(
+        (instance.last().header("expect"), &instance.last().body[..]),
+        (None, &b"body"[..])
+    );
     let response = client.request(&head(1001)).await;
-    assert_eq!((response.status, response.code()), (413, Some(Code::RequestTooLarge)));
+    assert_eq!(
+        (response.status, response.code()),
+        (413, Some(Code::RequestTooLarge))
+    );
     let mut client = RawClient::connect(fixture.clients()).await;
     assert_eq!(
-        client.request(&head(4).replace("x-customer", "x-nobody")).await.code(),
+        client
+            .request(&head(4).replace("x-customer", "x-nobody"))
+            .await
+            .code(),
         Some(Code::RoutingKeyMissing)
     );
 }
@@ -230,7 +328,9 @@ async fn forwards_early_response() {
     });
     let fixture = Fixture::start(table(1, &[address])).await;
     let mut client = RawClient::connect(fixture.clients()).await;
-    client.send(post("/x", "c1", None, "").replace("content-length: 0", "content-length: 8000000")).await;
+    client
+        .send(post("/x", "c1", None, "").replace("content-length: 0", "content-length: 8000000"))
+        .await;
     client.send(vec![b'x'; 100_000]).await;
     let response = client.response(false).await.unwrap();
     assert_eq!((response.status, response.text()), (403, "no"));
@@ -244,12 +344,18 @@ async fn disconnect_cancels_request() {
     let fixture = Fixture::start(table(1, &[instance.address])).await;
     // During a buffered body: nothing reaches the instance.
     let mut client = RawClient::connect(fixture.clients()).await;
-    client.send(post("/half", "c1", None, "").replace("content-length: 0", "content-length: 10")).await;
+    client
+        .send(post("/half", "c1", None, "").replace("content-length: 0", "content-length: 10"))
+        .await;
     client.send("12345").await;
     drop(client);
     // During a streamed body: the instance sees a truncated request.
     let mut client = RawClient::connect(fixture.clients()).await;
-    client.send(post("/large", "c1", None, "").replace("content-length: 0", "content-length: 1000000")).await;
+    client
+        .send(
+            post("/large", "c1", None, "").replace("content-length: 0", "content-length: 1000000"),
+        )
+        .await;
     client.send(vec![b'x'; 500_000]).await;
     tokio::time::sleep(Duration::from_millis(50)).await;
     drop(client);
@@ -258,7 +364,10 @@ async fn disconnect_cancels_request() {
     // While waiting for the response.
     let mut client = RawClient::connect(fixture.clients()).await;
     client.send(get("/x", "c1")).await;
-    wait_until("the request is in flight", || instance.requests().len() == 1).await;
+    wait_until("the request is in flight", || {
+        instance.requests().len() == 1
+    })
+    .await;
     drop(client);
     let deadline = std::time::Instant::now() + TIMEOUT;
     while fixture.metric("dujiang_gateway_in_flight_requests").await > 0.0 {
@@ -272,10 +381,18 @@ async fn ignores_upgrade() {
     let instance = Instance::ok().await;
     let fixture = Fixture::start(table(1, &[instance.address])).await;
     let mut client = RawClient::connect(fixture.clients()).await;
-    let request =
-        get("/x", "c1").replace("host", "connection: upgrade\r\nupgrade: h2c\r\nhttp2-settings: AAA\r\nhost");
+    let request = get("/x", "c1").replace(
+        "host",
+        "connection: upgrade\r\nupgrade: h2c\r\nhttp2-settings: AAA\r\nhost",
+    );
     assert_eq!(client.request(&request).await.status, 200);
-    assert_eq!((instance.last().header("upgrade"), instance.last().header("connection")), (None, None));
+    assert_eq!(
+        (
+            instance.last().header("upgrade"),
+            instance.last().header("connection")
+        ),
+        (None, None)
+    );
     assert_eq!(client.request(&get("/y", "c1")).await.status, 200);
 }
 
@@ -293,11 +410,17 @@ async fn logs_each_request() {
     client.request("GET /x HTTP/1.1\r\nhost: b\r\n\r\n").await;
     fixture.gateway.take().unwrap().stop();
     let text = std::fs::read_to_string(&path).unwrap();
-    let lines: Vec<serde_json::Value> =
-        text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let lines: Vec<serde_json::Value> = text
+        .lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect();
     assert_eq!(lines.len(), 2);
     assert_eq!(
-        (&lines[0]["status"], &lines[0]["path"], &lines[0]["attempts"]),
+        (
+            &lines[0]["status"],
+            &lines[0]["path"],
+            &lines[0]["attempts"]
+        ),
         (&200.into(), &"/x".into(), &1.into())
     );
     let sent = instance.last();
@@ -306,7 +429,10 @@ async fn logs_each_request() {
         sent.header("traceparent").unwrap()[3..35],
         "the instance receives the logged trace ID"
     );
-    assert_eq!((&lines[1]["status"], &lines[1]["unit"]), (&400.into(), &serde_json::Value::Null));
+    assert_eq!(
+        (&lines[1]["status"], &lines[1]["unit"]),
+        (&400.into(), &serde_json::Value::Null)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -322,8 +448,13 @@ async fn journals_and_strips_written_header() {
     })
     .await;
     let mut client = RawClient::connect(fixture.clients()).await;
-    let response = client.request(&post("/bulk", "c1", Some("salaries"), "{}")).await;
-    assert_eq!((response.status, response.header("dujiang-written")), (204, None));
+    let response = client
+        .request(&post("/bulk", "c1", Some("salaries"), "{}"))
+        .await;
+    assert_eq!(
+        (response.status, response.header("dujiang-written")),
+        (204, None)
+    );
     wait_until("the response is journaled", || {
         let text = std::fs::read_to_string(&journal).unwrap_or_default();
         text.contains(r#""key":"salaries","status":204,"written":"0190a1b2,0190a1b3"}"#)

@@ -9,20 +9,23 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::support::{
-    FakeControl, Fixture, Instance, RawClient, TIMEOUT, admin_client, authority, customer, get, host, table,
-    wait_until,
+    FakeControl, Fixture, Instance, RawClient, TIMEOUT, admin_client, authority, customer, get,
+    host, table, wait_until,
 };
 
 /// Sends a request with the given certificate. Returns the raw response, or an empty string.
 async fn request_as(identity: &Identity, at: SocketAddr, request: &str) -> String {
     let connector = Connector::new(identity, AllowedPeers::roles(Role::ALL)).unwrap();
     let stream = TcpStream::connect(at).await.unwrap();
-    let Ok(mut stream) = connector.connect(at.ip(), stream).await else { return String::new() };
+    let Ok(mut stream) = connector.connect(at.ip(), stream).await else {
+        return String::new();
+    };
     let _ = stream.write_all(request.as_bytes()).await;
     let _ = stream.flush().await;
     let mut response = Vec::new();
-    let _ =
-        tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut response)).await.expect("a response or EOF");
+    let _ = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut response))
+        .await
+        .expect("a response or EOF");
     String::from_utf8_lossy(&response).into_owned()
 }
 
@@ -30,8 +33,9 @@ async fn request_plaintext(at: SocketAddr, request: &str) -> String {
     let mut stream = TcpStream::connect(at).await.unwrap();
     let _ = stream.write_all(request.as_bytes()).await;
     let mut response = Vec::new();
-    let _ =
-        tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut response)).await.expect("a response or EOF");
+    let _ = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut response))
+        .await
+        .expect("a response or EOF");
     String::from_utf8_lossy(&response).into_owned()
 }
 
@@ -40,26 +44,48 @@ async fn mesh_and_admin_ports_authenticate_peers() {
     let instance = Instance::ok().await;
     let fixture = Fixture::start(table(1, &[instance.address])).await;
     let addresses = fixture.gateway().addresses();
-    let request = get("/pay", &customer(true)).replace("host: shop", "host: shop\r\nconnection: close");
+    let request =
+        get("/pay", &customer(true)).replace("host: shop", "host: shop\r\nconnection: close");
     assert!(
-        request_as(&authority().identity("dc/b/gateway"), addresses.mesh, &request).await.contains("200 OK")
+        request_as(
+            &authority().identity("dc/b/gateway"),
+            addresses.mesh,
+            &request
+        )
+        .await
+        .contains("200 OK")
     );
     let other = TestCa::default();
-    let subjects = ["dc/a/agent", "dc/b/application/shop", "operator/zhang", "control"];
-    for unauthorized in
-        subjects.map(|subject| authority().identity(subject)).iter().chain([&other.identity("dc/b/gateway")])
+    let subjects = [
+        "dc/a/agent",
+        "dc/b/application/shop",
+        "operator/zhang",
+        "control",
+    ];
+    for unauthorized in subjects
+        .map(|subject| authority().identity(subject))
+        .iter()
+        .chain([&other.identity("dc/b/gateway")])
     {
         let response = request_as(unauthorized, addresses.mesh, &request).await;
-        assert!(!response.contains("HTTP/1.1"), "{} at the mesh: {response}", unauthorized.name());
+        assert!(
+            !response.contains("HTTP/1.1"),
+            "{} at the mesh: {response}",
+            unauthorized.name()
+        );
     }
     for port in [addresses.mesh, addresses.admin] {
         assert!(
-            !request_plaintext(port, "GET /healthz HTTP/1.1\r\nhost: x\r\n\r\n").await.contains("HTTP/1.1")
+            !request_plaintext(port, "GET /healthz HTTP/1.1\r\nhost: x\r\n\r\n")
+                .await
+                .contains("HTTP/1.1")
         );
     }
     let health = "GET /healthz HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
     assert!(
-        request_as(&authority().identity("dc/a/agent"), addresses.admin, health).await.contains("200 OK")
+        request_as(&authority().identity("dc/a/agent"), addresses.admin, health)
+            .await
+            .contains("200 OK")
     );
     let response = request_as(&other.identity("dc/a/agent"), addresses.admin, health).await;
     assert!(!response.contains("HTTP/1.1"), "{response}");
@@ -70,7 +96,9 @@ async fn mesh_and_admin_ports_authenticate_peers() {
 async fn applications_cannot_pose_as_gateways() {
     let there = Instance::ok().await;
     let mut at_b = table(1, &[]);
-    at_b.applications.values_mut().for_each(|app| app.instances = [(host("b"), vec![there.address])].into());
+    at_b.applications
+        .values_mut()
+        .for_each(|app| app.instances = [(host("b"), vec![there.address])].into());
     at_b.units.iter_mut().for_each(|unit| unit.home = host("b"));
     let b = Fixture::start_with(at_b.clone(), |options| options.host = host("b")).await;
     let mut at_a = at_b;
@@ -78,17 +106,25 @@ async fn applications_cannot_pose_as_gateways() {
     let a = Fixture::start(at_a).await;
 
     let mesh = a.gateway().addresses().mesh;
-    let forged =
-        "dujiang-hop: 1\r\ndujiang-unit: unit-2\r\ndujiang-epoch: 9\r\nx-forwarded-for: 9.9.9.9\r\nhost:";
+    let forged = "dujiang-hop: 1\r\ndujiang-unit: unit-2\r\ndujiang-epoch: 9\r\nx-forwarded-for: 9.9.9.9\r\nhost:";
     let request = get("/pay", &customer(true)).replace("host:", forged);
     // Only a gateway certificate marks a request as already forwarded.
-    let rejected = RawClient::connect_mesh_as("dc/b/gateway", mesh).await.request(&request).await;
+    let rejected = RawClient::connect_mesh_as("dc/b/gateway", mesh)
+        .await
+        .request(&request)
+        .await;
     assert_eq!(rejected.code(), Some(Code::UnitMoved));
-    let response = RawClient::connect_mesh_as("dc/a/application/shop", mesh).await.request(&request).await;
+    let response = RawClient::connect_mesh_as("dc/a/application/shop", mesh)
+        .await
+        .request(&request)
+        .await;
     assert_eq!(response.status, 200, "{}", response.text());
     let received = there.last();
     assert_eq!(
-        (received.header("dujiang-unit"), received.header("dujiang-epoch")),
+        (
+            received.header("dujiang-unit"),
+            received.header("dujiang-epoch")
+        ),
         (Some("unit-1"), Some("1"))
     );
     assert_eq!(received.header("x-forwarded-for"), Some("127.0.0.1"));
@@ -101,20 +137,32 @@ async fn forwards_only_to_local_applications() {
     let cases = ["dc/a/gateway", "dc/b/application/shop", "dc/a/agent"].map(async |subject| {
         let impostor = Instance::start_as(&authority().identity(subject)).await;
         let fixture = Fixture::start(table(1, &[impostor.address])).await;
-        let response =
-            RawClient::connect(fixture.clients()).await.request(&get("/pay", &customer(true))).await;
+        let response = RawClient::connect(fixture.clients())
+            .await
+            .request(&get("/pay", &customer(true)))
+            .await;
         assert_eq!(response.status, 503, "{subject}: {}", response.text());
-        assert!(impostor.requests().is_empty(), "{subject} was sent a request");
+        assert!(
+            impostor.requests().is_empty(),
+            "{subject} was sent a request"
+        );
     });
     futures_util::future::join_all(cases).await;
     let other = TestCa::default();
     let impostor = Instance::start_as(&other.identity("dc/a/application/shop")).await;
     let fixture = Fixture::start(table(1, &[impostor.address])).await;
-    let response = RawClient::connect(fixture.clients()).await.request(&get("/pay", &customer(true))).await;
+    let response = RawClient::connect(fixture.clients())
+        .await
+        .request(&get("/pay", &customer(true)))
+        .await;
     assert_eq!(response.status, 503);
     assert!(impostor.requests().is_empty());
     let address = fixture.gateway().addresses().admin;
-    let ready = admin_client().get(format!("https://{address}/readyz")).send().await.unwrap();
+    let ready = admin_client()
+        .get(format!("https://{address}/readyz"))
+        .send()
+        .await
+        .unwrap();
     assert_eq!(ready.status(), 200);
 }
 
@@ -122,7 +170,10 @@ async fn forwards_only_to_local_applications() {
 fn foreign_control() -> Identity {
     let (ca, key) = (authority(), SigningRequest::new().unwrap());
     let (name, here) = (ca.name("control"), [IpAddr::from(Ipv4Addr::LOCALHOST)]);
-    let certificate = TestCa::default().ca().sign(key.pem(), &name, &here).unwrap();
+    let certificate = TestCa::default()
+        .ca()
+        .sign(key.pem(), &name, &here)
+        .unwrap();
     let bundle = Bundle::from_response(&key, certificate, ca.ca().certificate().to_owned());
     Identity::from_bundle(&bundle.unwrap()).unwrap()
 }
@@ -132,11 +183,23 @@ async fn rejects_impostor_control_server() {
     for identity in [authority().identity("dc/b/gateway"), foreign_control()] {
         let impostor = FakeControl::start_as(&identity, table(2, &[])).await;
         // The impostor is tried first. Adopting its newer table would block the real server's table.
-        let fixture =
-            Fixture::start_with(table(1, &[]), |options| options.control.insert(0, impostor.url())).await;
-        wait_until("the watch and report handshakes fail", || impostor.failed_handshakes() >= 2).await;
-        wait_until("the right server gets reports", || !fixture.control.reports().is_empty()).await;
-        assert!(impostor.reports().is_empty(), "{} gets reports", identity.name());
+        let fixture = Fixture::start_with(table(1, &[]), |options| {
+            options.control.insert(0, impostor.url())
+        })
+        .await;
+        wait_until("the watch and report handshakes fail", || {
+            impostor.failed_handshakes() >= 2
+        })
+        .await;
+        wait_until("the right server gets reports", || {
+            !fixture.control.reports().is_empty()
+        })
+        .await;
+        assert!(
+            impostor.reports().is_empty(),
+            "{} gets reports",
+            identity.name()
+        );
     }
 }
 
@@ -149,5 +212,8 @@ async fn removed_host_is_rejected_on_open_connections() {
     let mut next = table(2, &[instance.address]);
     next.revoked.insert(host("b"));
     fixture.publish(next).await;
-    assert_eq!(peer.request(&get("/pay", "c")).await.code(), Some(Code::Forbidden));
+    assert_eq!(
+        peer.request(&get("/pay", "c")).await.code(),
+        Some(Code::Forbidden)
+    );
 }

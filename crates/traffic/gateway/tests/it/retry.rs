@@ -8,11 +8,20 @@ use dujiang_api::{Code, Problem};
 use dujiang_routing::RoutingTable;
 use tokio::sync::Semaphore;
 
-use crate::support::{Action, Fixture, Instance, RawClient, customer, get, host, post, table, wait_until};
+use crate::support::{
+    Action, Fixture, Instance, RawClient, customer, get, host, post, table, wait_until,
+};
 
 /// An instance that fails the first request only.
 async fn fails_once(first: Action) -> Instance {
-    Instance::start(move |_, before| if before == 0 { first.clone() } else { Action::Ok("again") }).await
+    Instance::start(move |_, before| {
+        if before == 0 {
+            first.clone()
+        } else {
+            Action::Ok("again")
+        }
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -28,18 +37,34 @@ async fn retries_only_reads_and_keyed_writes() {
         for request in [get("/read", "c1"), post("/pay", "c1", Some("k1"), "pay")] {
             let instance = fails_once(action.clone()).await;
             let fixture = Fixture::start(table(1, &[instance.address])).await;
-            let response = RawClient::connect(fixture.clients()).await.request(&request).await;
-            assert_eq!((response.status, response.text()), (200, "again"), "{action:?}");
+            let response = RawClient::connect(fixture.clients())
+                .await
+                .request(&request)
+                .await;
+            assert_eq!(
+                (response.status, response.text()),
+                (200, "again"),
+                "{action:?}"
+            );
             let received = instance.requests();
             assert_eq!((received.len(), &received[0].body), (2, &received[1].body));
-            assert_eq!(received[0].header("idempotency-key"), received[1].header("idempotency-key"));
+            assert_eq!(
+                received[0].header("idempotency-key"),
+                received[1].header("idempotency-key")
+            );
         }
         let instance = fails_once(action.clone()).await;
         let fixture = Fixture::start(table(1, &[instance.address])).await;
-        let response =
-            RawClient::connect(fixture.clients()).await.request(&post("/pay", "c1", None, "pay")).await;
+        let response = RawClient::connect(fixture.clients())
+            .await
+            .request(&post("/pay", "c1", None, "pay"))
+            .await;
         assert_eq!(response.code(), Some(Code::OutcomeUnknown), "{action:?}");
-        assert_eq!(instance.requests().len(), 1, "a write without a key is sent once");
+        assert_eq!(
+            instance.requests().len(),
+            1,
+            "a write without a key is sent once"
+        );
     }
 }
 
@@ -55,7 +80,9 @@ async fn stale_connection_does_not_duplicate_write() {
     let (mut served, mut unknown) = (0, 0);
     for n in 0..100 {
         let key = format!("k{n}");
-        let response = client.request(&post("/pay", "c1", (n % 2 == 0).then_some(&key[..]), "x")).await;
+        let response = client
+            .request(&post("/pay", "c1", (n % 2 == 0).then_some(&key[..]), "x"))
+            .await;
         match (response.status, response.code()) {
             (200, _) => served += 1,
             // The close raced with the request: the outcome is unknown and a retry is unsafe.
@@ -74,18 +101,24 @@ async fn stale_connection_does_not_duplicate_write() {
 #[tokio::test(flavor = "multi_thread")]
 async fn unknown_outcome_is_never_downgraded() {
     // The first attempt fails after sending; then the unit is unavailable.
-    let instance =
-        Instance::start(
-            |_, before| if before == 0 { Action::Close } else { Action::Problem(Code::UnitUnavailable) },
-        )
-        .await;
+    let instance = Instance::start(|_, before| {
+        if before == 0 {
+            Action::Close
+        } else {
+            Action::Problem(Code::UnitUnavailable)
+        }
+    })
+    .await;
     let fixture = Fixture::start_with(table(1, &[instance.address]), |o| {
         o.limits.hold_max = Duration::from_secs(2);
     })
     .await;
     let mut client = RawClient::connect(fixture.clients()).await;
     let response = client.request(&post("/pay", "c1", Some("k"), "x")).await;
-    assert_eq!((response.status, response.code()), (504, Some(Code::OutcomeUnknown)));
+    assert_eq!(
+        (response.status, response.code()),
+        (504, Some(Code::OutcomeUnknown))
+    );
     assert!(instance.requests().len() > 2);
     // A read never has an unknown outcome.
     let instance = Instance::start(|_, _| Action::Close).await;
@@ -94,7 +127,10 @@ async fn unknown_outcome_is_never_downgraded() {
     })
     .await;
     let mut client = RawClient::connect(fixture.clients()).await;
-    assert_eq!(client.request(&get("/x", "c1")).await.code(), Some(Code::UnitUnavailable));
+    assert_eq!(
+        client.request(&get("/x", "c1")).await.code(),
+        Some(Code::UnitUnavailable)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -109,7 +145,13 @@ async fn retry_waits_for_first_attempt() {
     .await;
     let fixture = Fixture::start(table(1, &[instance.address])).await;
     let mut client = RawClient::connect(fixture.clients()).await;
-    assert_eq!(client.request(&post("/pay", "c1", Some("k"), "x")).await.text(), "first outcome");
+    assert_eq!(
+        client
+            .request(&post("/pay", "c1", Some("k"), "x"))
+            .await
+            .text(),
+        "first outcome"
+    );
     assert_eq!(instance.requests().len(), 5);
 }
 
@@ -124,7 +166,10 @@ async fn times_out_unresponsive_instance() {
     .await;
     let mut client = RawClient::connect(fixture.clients()).await;
     let response = client.request(&post("/pay", "c1", None, "x")).await;
-    assert_eq!((response.status, response.code()), (504, Some(Code::OutcomeUnknown)));
+    assert_eq!(
+        (response.status, response.code()),
+        (504, Some(Code::OutcomeUnknown))
+    );
     assert_eq!(instance.requests().len(), 1);
 }
 
@@ -143,9 +188,20 @@ async fn never_retries_streamed_body() {
     let fixture = Fixture::start(table(1, &[closed, instance.address])).await;
     for _ in 0..4 {
         let mut client = RawClient::connect(fixture.clients()).await;
-        assert_eq!(client.request(&post("/pay", "c1", None, &body)).await.status, 200);
+        assert_eq!(
+            client
+                .request(&post("/pay", "c1", None, &body))
+                .await
+                .status,
+            200
+        );
     }
-    assert!(instance.requests().iter().all(|received| received.body == body.as_bytes()));
+    assert!(
+        instance
+            .requests()
+            .iter()
+            .all(|received| received.body == body.as_bytes())
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -160,18 +216,29 @@ async fn only_first_gateway_retries() {
     at_a.mesh.insert(host("b"), b.gateway().addresses().mesh);
     let a = Fixture::start(at_a).await;
     let mut client = RawClient::connect(a.clients()).await;
-    assert_eq!(client.request(&post("/pay", &customer(true), Some("k"), "x")).await.text(), "again");
+    assert_eq!(
+        client
+            .request(&post("/pay", &customer(true), Some("k"), "x"))
+            .await
+            .text(),
+        "again"
+    );
     assert_eq!(instance.requests().len(), 2);
     // The home's gateway returns the error without retrying.
     let instance_2 = Instance::start(|_, _| Action::Close).await;
     let mut second = table(2, &[]);
     second.applications.values_mut().next().unwrap().instances =
         [(host("b"), vec![instance_2.address])].into();
-    second.units.iter_mut().for_each(|unit| unit.home = host("b"));
+    second
+        .units
+        .iter_mut()
+        .for_each(|unit| unit.home = host("b"));
     b.publish(second).await;
     let mut mesh = RawClient::connect_mesh(b.gateway().addresses().mesh).await;
     assert_eq!(
-        mesh.request(&post("/pay", &customer(true), Some("k"), "x")).await.code(),
+        mesh.request(&post("/pay", &customer(true), Some("k"), "x"))
+            .await
+            .code(),
         Some(Code::OutcomeUnknown)
     );
     assert_eq!(instance_2.requests().len(), 1);
@@ -179,7 +246,11 @@ async fn only_first_gateway_retries() {
 }
 
 fn without_deduplication(mut table: RoutingTable) -> RoutingTable {
-    for route in table.applications.values_mut().flat_map(|application| &mut application.routes) {
+    for route in table
+        .applications
+        .values_mut()
+        .flat_map(|application| &mut application.routes)
+    {
         route.deduplicates = false;
     }
     table
@@ -199,7 +270,10 @@ fn relayed_error(code: Code) -> Action {
 async fn keyed_write_is_sent_once_unless_the_route_deduplicates() {
     for (failure, code) in [
         (Action::Close, Code::OutcomeUnknown),
-        (Action::Wait(Arc::new(Semaphore::new(0))), Code::OutcomeUnknown),
+        (
+            Action::Wait(Arc::new(Semaphore::new(0))),
+            Code::OutcomeUnknown,
+        ),
         (Action::Problem(Code::OutcomeUnknown), Code::OutcomeUnknown),
         (relayed_error(Code::UnitUnavailable), Code::UnitUnavailable),
     ] {
@@ -228,7 +302,10 @@ async fn unexecuted_write_is_retried_on_any_route() {
     let fixture = Fixture::start(without_deduplication(table(1, &[instance.address]))).await;
 
     let mut client = RawClient::connect(fixture.clients()).await;
-    assert_eq!(client.request(&post("/pay", "c1", None, "x")).await.text(), "again");
+    assert_eq!(
+        client.request(&post("/pay", "c1", None, "x")).await.text(),
+        "again"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -238,10 +315,20 @@ async fn message_needs_a_route_that_deduplicates() {
     let header = format!("\r\n{HEADER_AT_LEAST_ONCE}: 1\r\n\r\n");
     let message = post("/pay", "c1", Some("k"), "x").replace("\r\n\r\n", &header);
 
-    let refused = RawClient::connect(fixture.clients()).await.request(&message).await;
+    let refused = RawClient::connect(fixture.clients())
+        .await
+        .request(&message)
+        .await;
     assert_eq!(refused.code(), Some(Code::RouteUnknown));
     assert!(instance.requests().is_empty());
 
     fixture.publish(table(2, &[instance.address])).await;
-    assert_eq!(RawClient::connect(fixture.clients()).await.request(&message).await.status, 200);
+    assert_eq!(
+        RawClient::connect(fixture.clients())
+            .await
+            .request(&message)
+            .await
+            .status,
+        200
+    );
 }

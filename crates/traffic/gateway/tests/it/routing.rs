@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::support::{
-    Action, FakeControl, Fixture, Instance, RawClient, customer, get, host, post, table, unit, wait_until,
+    Action, FakeControl, Fixture, Instance, RawClient, customer, get, host, post, table, unit,
+    wait_until,
 };
 use dujiang_api::{Code, Epoch, Revision};
 use dujiang_routing::Mode;
@@ -32,11 +33,22 @@ async fn adds_unit_and_epoch_headers() {
         assert_eq!(received.header("traceparent").unwrap().len(), 55);
     }
     assert_eq!(
-        client.request(&format!("GET /customers/{two}/x HTTP/1.1\r\nhost: b\r\n\r\n")).await.status,
+        client
+            .request(&format!(
+                "GET /customers/{two}/x HTTP/1.1\r\nhost: b\r\n\r\n"
+            ))
+            .await
+            .status,
         200
     );
     assert_eq!(instance.last().header("dujiang-unit"), Some("unit-2"));
-    assert_eq!(client.request("GET /open/x HTTP/1.1\r\nhost: b\r\n\r\n").await.status, 200);
+    assert_eq!(
+        client
+            .request("GET /open/x HTTP/1.1\r\nhost: b\r\n\r\n")
+            .await
+            .status,
+        200
+    );
     assert_eq!(instance.last().header("dujiang-unit"), None);
 }
 
@@ -48,7 +60,10 @@ async fn rejects_unroutable_requests() {
     let fixture = Fixture::start(table).await;
     let mut client = RawClient::connect(fixture.clients()).await;
     let mut code = async |text: &str| client.request(text).await.code();
-    assert_eq!(code("GET /x HTTP/1.1\r\nhost: b\r\n\r\n").await, Some(Code::RoutingKeyMissing));
+    assert_eq!(
+        code("GET /x HTTP/1.1\r\nhost: b\r\n\r\n").await,
+        Some(Code::RoutingKeyMissing)
+    );
     assert_eq!(code(&get("/x", "")).await, Some(Code::RoutingKeyMissing));
     assert_eq!(
         code(
@@ -59,13 +74,22 @@ async fn rejects_unroutable_requests() {
         .await,
         Some(Code::RequestInvalid)
     );
-    assert_eq!(code(&get("/x", &customer(false))).await, Some(Code::SlotUnowned));
+    assert_eq!(
+        code(&get("/x", &customer(false))).await,
+        Some(Code::SlotUnowned)
+    );
     assert_eq!(
         code("GET /orders/123456789012345678 HTTP/1.1\r\nhost: b\r\n\r\n").await,
         Some(Code::RoutingKeyInvalid)
     );
-    assert_eq!(code("GET /customers/../x HTTP/1.1\r\nhost: b\r\n\r\n").await, Some(Code::RequestInvalid));
-    assert_eq!(code("TRACE / HTTP/1.1\r\nhost: b\r\n\r\n").await, Some(Code::MethodNotAllowed));
+    assert_eq!(
+        code("GET /customers/../x HTTP/1.1\r\nhost: b\r\n\r\n").await,
+        Some(Code::RequestInvalid)
+    );
+    assert_eq!(
+        code("TRACE / HTTP/1.1\r\nhost: b\r\n\r\n").await,
+        Some(Code::MethodNotAllowed)
+    );
     assert_eq!(instance.requests().len(), 0);
 }
 
@@ -80,7 +104,9 @@ async fn balances_across_healthy_instances() {
     assert_eq!((one.requests().len(), two.requests().len()), (5, 5));
     // Probes detect an instance that is not ready.
     two.set_ready(false);
-    fixture.metric_reaches("dujiang_gateway_instance_ready", 2.0).await;
+    fixture
+        .metric_reaches("dujiang_gateway_instance_ready", 2.0)
+        .await;
     let deadline = std::time::Instant::now() + crate::support::TIMEOUT;
     while fixture.metric("dujiang_gateway_instance_ready").await > 1.0 {
         assert!(std::time::Instant::now() < deadline);
@@ -91,12 +117,20 @@ async fn balances_across_healthy_instances() {
     }
     assert_eq!((one.requests().len(), two.requests().len()), (15, 5));
     two.set_ready(true);
-    fixture.metric_reaches("dujiang_gateway_instance_ready", 2.0).await;
+    fixture
+        .metric_reaches("dujiang_gateway_instance_ready", 2.0)
+        .await;
     // A dead instance refuses connections, which clients do not notice.
     one.kill().await;
     for number in 0..10 {
         let key = format!("k{number}");
-        assert_eq!(client.request(&post("/x", "c1", Some(&key), "pay")).await.status, 200);
+        assert_eq!(
+            client
+                .request(&post("/x", "c1", Some(&key), "pay"))
+                .await
+                .status,
+            200
+        );
     }
     assert_eq!(two.requests().len(), 15);
 }
@@ -113,7 +147,12 @@ async fn forwards_over_mesh_at_most_once() {
     }
     let b = Fixture::start_with(at_b.clone(), |options| options.host = host("b")).await;
     let mut at_a = at_b.clone();
-    at_a.applications.values_mut().next().unwrap().instances.insert(host("a"), vec![local.address]);
+    at_a.applications
+        .values_mut()
+        .next()
+        .unwrap()
+        .instances
+        .insert(host("a"), vec![local.address]);
     at_a.mesh.insert(host("b"), b.gateway().addresses().mesh);
     let a = Fixture::start(at_a.clone()).await;
 
@@ -123,7 +162,11 @@ async fn forwards_over_mesh_at_most_once() {
     assert_eq!(client.request(&request).await.status, 200);
     let received = remote.last();
     assert_eq!(
-        (received.header("dujiang-unit"), received.header("dujiang-hop"), &received.body[..]),
+        (
+            received.header("dujiang-unit"),
+            received.header("dujiang-hop"),
+            &received.body[..]
+        ),
         (Some("unit-1"), None, &b"hello"[..])
     );
     assert_eq!(received.header("x-forwarded-for"), Some("127.0.0.1"));
@@ -132,15 +175,26 @@ async fn forwards_over_mesh_at_most_once() {
     // Each gateway considers the other the home. The request must not loop.
     let mut conflicting = at_b;
     conflicting.version = Revision(2);
-    conflicting.units.iter_mut().for_each(|unit| unit.home = host("a"));
-    conflicting.mesh.insert(host("a"), a.gateway().addresses().mesh);
+    conflicting
+        .units
+        .iter_mut()
+        .for_each(|unit| unit.home = host("a"));
+    conflicting
+        .mesh
+        .insert(host("a"), a.gateway().addresses().mesh);
     b.publish(conflicting.clone()).await;
     let mut mesh = RawClient::connect_mesh(b.gateway().addresses().mesh).await;
     let hop = get("/x", &customer(true)).replace("host:", "dujiang-hop: 1\r\nhost:");
     let response = mesh.request(&hop).await;
-    assert_eq!((response.code(), response.header("retry-after")), (Some(Code::UnitMoved), Some("1")));
+    assert_eq!(
+        (response.code(), response.header("retry-after")),
+        (Some(Code::UnitMoved), Some("1"))
+    );
     // The mesh listener behaves the same without the hop header.
-    assert_eq!(mesh.request(&get("/x", &customer(true))).await.code(), Some(Code::UnitMoved));
+    assert_eq!(
+        mesh.request(&get("/x", &customer(true))).await.code(),
+        Some(Code::UnitMoved)
+    );
     // `a` holds its client's request until it gets a newer table.
     client.send(get("/late", &customer(true))).await;
     a.metric_reaches("dujiang_gateway_held_requests", 1.0).await;
@@ -157,7 +211,10 @@ async fn forwards_over_mesh_at_most_once() {
     );
     // The mesh listener rejects requests for a held unit immediately; the first gateway holds them.
     conflicting.version = Revision(3);
-    conflicting.units.iter_mut().for_each(|unit| (unit.home, unit.mode) = (host("b"), Mode::Hold));
+    conflicting
+        .units
+        .iter_mut()
+        .for_each(|unit| (unit.home, unit.mode) = (host("b"), Mode::Hold));
     b.publish(conflicting).await;
     assert_eq!(mesh.request(&hop).await.code(), Some(Code::UnitUnavailable));
 }
@@ -182,7 +239,10 @@ async fn survives_control_plane_outage() {
     fixture.wait_for_version(Revision(5)).await;
     assert_eq!(client.request(&get("/x", "c1")).await.status, 200);
     let ready = crate::support::admin_client()
-        .get(format!("https://{}/readyz", fixture.gateway().addresses().admin))
+        .get(format!(
+            "https://{}/readyz",
+            fixture.gateway().addresses().admin
+        ))
         .send()
         .await
         .unwrap();
@@ -211,14 +271,27 @@ async fn is_not_ready_without_table() {
     options.control = vec!["https://127.0.0.1:9".to_owned()];
     let gateway = dujiang_gateway::Gateway::start(options).unwrap();
     let mut client = RawClient::connect(gateway.addresses().clients).await;
-    assert_eq!(client.request(&get("/x", "c1")).await.code(), Some(Code::UnitUnavailable));
+    assert_eq!(
+        client.request(&get("/x", "c1")).await.code(),
+        Some(Code::UnitUnavailable)
+    );
     let admin = gateway.addresses().admin;
     assert_eq!(
-        crate::support::admin_client().get(format!("https://{admin}/healthz")).send().await.unwrap().status(),
+        crate::support::admin_client()
+            .get(format!("https://{admin}/healthz"))
+            .send()
+            .await
+            .unwrap()
+            .status(),
         200
     );
     assert_eq!(
-        crate::support::admin_client().get(format!("https://{admin}/readyz")).send().await.unwrap().status(),
+        crate::support::admin_client()
+            .get(format!("https://{admin}/readyz"))
+            .send()
+            .await
+            .unwrap()
+            .status(),
         503
     );
 }
@@ -228,14 +301,21 @@ async fn serves_from_cache_alone() {
     let instance = Instance::ok().await;
     let dir = tempfile::tempdir().unwrap();
     let cache = dir.path().join("routing.json");
-    std::fs::write(&cache, serde_json::to_vec(&table(3, &[instance.address])).unwrap()).unwrap();
+    std::fs::write(
+        &cache,
+        serde_json::to_vec(&table(3, &[instance.address])).unwrap(),
+    )
+    .unwrap();
     let gateway = dujiang_gateway::Gateway::start(dujiang_gateway::Options::new(
         host("a"),
         crate::support::authority().identity("dc/a/gateway"),
         cache,
     ))
     .unwrap();
-    wait_until("the cached table is adopted", || gateway.table_version() == Revision(3)).await;
+    wait_until("the cached table is adopted", || {
+        gateway.table_version() == Revision(3)
+    })
+    .await;
     let mut client = RawClient::connect(gateway.addresses().clients).await;
     for _ in 0..10 {
         assert_eq!(client.request(&get("/x", "c1")).await.status, 200);
@@ -256,7 +336,10 @@ async fn fails_over_to_second_control_server() {
     fixture.control.kill().await;
     fixture.wait_for_version(Revision(2)).await;
     wait_until("it reports to the second one", || {
-        second.reports().iter().any(|report| report.table == Revision(2))
+        second
+            .reports()
+            .iter()
+            .any(|report| report.table == Revision(2))
     })
     .await;
 }
@@ -270,10 +353,15 @@ async fn reports_in_flight_and_held_requests() {
     let mut clients = Vec::new();
     for n in 0..4 {
         let mut client = RawClient::connect(fixture.clients()).await;
-        client.send(post("/pay", &customer(true), Some(&format!("k{n}")), "x")).await;
+        client
+            .send(post("/pay", &customer(true), Some(&format!("k{n}")), "x"))
+            .await;
         clients.push(client);
     }
-    wait_until("all requests are in flight", || instance.requests().len() == 4).await;
+    wait_until("all requests are in flight", || {
+        instance.requests().len() == 4
+    })
+    .await;
     let mut moving = table(2, &[instance.address]);
     moving.units[0].mode = Mode::Hold;
     fixture.publish(moving).await;
@@ -286,12 +374,22 @@ async fn reports_in_flight_and_held_requests() {
     wait_until("four are reported", || reported(4)).await;
     let reports = fixture.control.reports();
     assert!(
-        reports.iter().all(|report| report.table < Revision(2) || report.in_flight[&unit("unit-1")] == 4)
+        reports
+            .iter()
+            .all(|report| report.table < Revision(2) || report.in_flight[&unit("unit-1")] == 4)
     );
     let mut held = RawClient::connect(fixture.clients()).await;
-    held.send(post("/pay", &customer(true), None, "later")).await;
+    held.send(post("/pay", &customer(true), None, "later"))
+        .await;
     wait_until("one is held", || {
-        fixture.control.reports().last().unwrap().held.get(&unit("unit-1")) == Some(&1)
+        fixture
+            .control
+            .reports()
+            .last()
+            .unwrap()
+            .held
+            .get(&unit("unit-1"))
+            == Some(&1)
     })
     .await;
     gate_handle.add_permits(4);
@@ -301,8 +399,10 @@ async fn reports_in_flight_and_held_requests() {
     }
     assert_eq!(instance.requests().len(), 4, "the later request is held");
     let completed = |r: &dujiang_api::report::GatewayReport| r.requests[&unit("unit-1")].total >= 4;
-    wait_until("the responses are reported", || fixture.control.reports().last().is_some_and(completed))
-        .await;
+    wait_until("the responses are reported", || {
+        fixture.control.reports().last().is_some_and(completed)
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -319,8 +419,13 @@ async fn forwards_to_external_system_and_never_resends_writes() {
     // Responds to the first request, and closes the pooled connection upon the second.
     let system = tokio::spawn(async move {
         let (mut stream, mut buffer) = (listener.accept().await.unwrap().0, [0; 4096]);
-        assert!(stream.read(&mut buffer).await.unwrap() > 0 && buffer.starts_with(b"GET /legacy/1 "));
-        stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok").await.unwrap();
+        assert!(
+            stream.read(&mut buffer).await.unwrap() > 0 && buffer.starts_with(b"GET /legacy/1 ")
+        );
+        stream
+            .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok")
+            .await
+            .unwrap();
         // The gateway opens a new connection if the pooled one has been idle for long.
         tokio::select! {
             Ok(1..) = stream.read(&mut buffer) => {}
@@ -332,7 +437,10 @@ async fn forwards_to_external_system_and_never_resends_writes() {
     let mut client = RawClient::connect(fixture.clients()).await;
     assert_eq!(client.request(&get("/legacy/1", "c")).await.text(), "ok");
     assert_eq!(
-        client.request(&post("/legacy/1", "c", Some("key"), "{}")).await.code(),
+        client
+            .request(&post("/legacy/1", "c", Some("key"), "{}"))
+            .await
+            .code(),
         Some(Code::OutcomeUnknown)
     );
     let listener = system.await.unwrap().into_std().unwrap();

@@ -32,9 +32,13 @@ impl TestIssuer {
     /// Signs a JSON object of claims. `iss`, `aud` and `exp` default to valid values.
     pub fn sign(&self, claims: &Value) -> String {
         let mut all = json!({"iss": ISSUER, "aud": AUDIENCE, "exp": u32::MAX});
-        all.as_object_mut().unwrap().extend(claims.as_object().unwrap().clone());
+        all.as_object_mut()
+            .unwrap()
+            .extend(claims.as_object().unwrap().clone());
         let parts = [json!({"alg": "ES256", "kid": "test"}), all];
-        let text = parts.map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+        let text = parts
+            .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
+            .join(".");
         let signature = self.0.sign(&SystemRandom::new(), text.as_bytes()).unwrap();
         format!("{text}.{}", URL_SAFE_NO_PAD.encode(signature))
     }

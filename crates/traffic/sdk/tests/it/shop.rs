@@ -6,8 +6,8 @@ use axum::extract::Path;
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use dujiang_sdk::{
-    Application, Code, Failure, Message, MessageOutcome, Migration, Options, Rejection, Reply, Server,
-    StoredResponse, Transaction, TransactionBody, Unit, UnitContext, Write,
+    Application, Code, Failure, Message, MessageOutcome, Migration, Options, Rejection, Reply,
+    Server, StoredResponse, Transaction, TransactionBody, Unit, UnitContext, Write,
 };
 use http::StatusCode;
 use serde_json::{Value, json};
@@ -22,10 +22,16 @@ const FIRST: Migration = Migration {
     sql: "CREATE TABLE items (item text PRIMARY KEY, count bigint NOT NULL CHECK (count >= 0));
         CREATE TABLE notes (item text NOT NULL REFERENCES items DEFERRABLE INITIALLY DEFERRED)",
 };
-const SECOND: Migration =
-    Migration { component: "shop", version: 2, sql: "ALTER TABLE items ADD COLUMN colour text" };
+const SECOND: Migration = Migration {
+    component: "shop",
+    version: 2,
+    sql: "ALTER TABLE items ADD COLUMN colour text",
+};
 
-const EDITED: Migration = Migration { sql: "CREATE TABLE items (item text)", ..FIRST };
+const EDITED: Migration = Migration {
+    sql: "CREATE TABLE items (item text)",
+    ..FIRST
+};
 /// A release whose first migration differs from the original.
 pub(crate) const EDITED_RELEASE: usize = 3;
 
@@ -39,7 +45,11 @@ impl Application for Shop {
     const REQUIRES_TOKEN: bool = false;
 
     fn migrations(&self) -> &'static [Migration] {
-        if self.release == EDITED_RELEASE { &[EDITED, SECOND] } else { &[FIRST, SECOND][..self.release] }
+        if self.release == EDITED_RELEASE {
+            &[EDITED, SECOND]
+        } else {
+            &[FIRST, SECOND][..self.release]
+        }
     }
 
     fn unit_routes(&self) -> Router {
@@ -59,10 +69,18 @@ impl Application for Shop {
     }
 
     async fn receive(&self, _: &Transaction, _: &Unit, _: &Message) -> Result<(), Failure> {
-        Err(Failure::rejected(Code::NotFound, "the shop takes no messages"))
+        Err(Failure::rejected(
+            Code::NotFound,
+            "the shop takes no messages",
+        ))
     }
 
-    async fn settle(&self, _: &Transaction, _: &Message, _: &MessageOutcome) -> Result<(), Failure> {
+    async fn settle(
+        &self,
+        _: &Transaction,
+        _: &Message,
+        _: &MessageOutcome,
+    ) -> Result<(), Failure> {
         Ok(())
     }
 }
@@ -72,7 +90,8 @@ struct Add {
     behavior: String,
 }
 
-const ADD: &str = "INSERT INTO items VALUES ($1, 1) ON CONFLICT (item) DO UPDATE SET count = items.count + 1";
+const ADD: &str =
+    "INSERT INTO items VALUES ($1, 1) ON CONFLICT (item) DO UPDATE SET count = items.count + 1";
 
 impl TransactionBody for Add {
     type Output = StoredResponse;
@@ -94,7 +113,8 @@ impl TransactionBody for Add {
             }
             // Fails at COMMIT itself.
             "deferred" => {
-                tx.query("INSERT INTO notes VALUES ('nothing')", &[]).await?;
+                tx.query("INSERT INTO notes VALUES ('nothing')", &[])
+                    .await?;
             }
             "panicking" => panic!("injected panic"),
             _ => {}
@@ -116,7 +136,9 @@ struct Count(String);
 impl TransactionBody for Count {
     type Output = i64;
     async fn run(&self, tx: &Transaction) -> Result<i64, Failure> {
-        let row = tx.query_opt("SELECT count FROM items WHERE item = $1", &[&self.0]).await?;
+        let row = tx
+            .query_opt("SELECT count FROM items WHERE item = $1", &[&self.0])
+            .await?;
         Ok(row.map(|row| row.try_get(0)).transpose()?.unwrap_or(0))
     }
 }
@@ -173,14 +195,24 @@ impl Instance {
         dujiang_sdk::testing::secret(dir.path());
         let secret = dir.path().join("secret");
         let identity = dujiang_sdk::testing::instance_identity(dir.path(), "app");
-        let options = Options { listen: "127.0.0.1:0".parse().unwrap(), units, secret, identity };
+        let options = Options {
+            listen: "127.0.0.1:0".parse().unwrap(),
+            units,
+            secret,
+            identity,
+        };
         let server = Server::bind(Shop { release }, &options).await.unwrap();
         let address = server.address();
         let (stop, stopped) = oneshot::channel::<()>();
         let result = tokio::spawn(server.run(async {
             let _ = stopped.await;
         }));
-        Self { address, stop: Some(stop), task: result, _dir: dir }
+        Self {
+            address,
+            stop: Some(stop),
+            task: result,
+            _dir: dir,
+        }
     }
 
     pub(crate) fn stop(&mut self) {
@@ -196,21 +228,40 @@ impl Instance {
         .await
     }
 
-    pub(crate) async fn call_once(&self, method: &str, path: &str, key: &str) -> (u16, bool, Value) {
+    pub(crate) async fn call_once(
+        &self,
+        method: &str,
+        path: &str,
+        key: &str,
+    ) -> (u16, bool, Value) {
         let http = dujiang_sdk::testing::gateway_client();
-        let request = http.request(method.parse().unwrap(), format!("https://{}{path}", self.address));
-        let request = request.header("dujiang-unit", "unit-1").header("dujiang-epoch", 1);
+        let request = http.request(
+            method.parse().unwrap(),
+            format!("https://{}{path}", self.address),
+        );
+        let request = request
+            .header("dujiang-unit", "unit-1")
+            .header("dujiang-epoch", 1);
         let response = request.header("idempotency-key", key).send().await.unwrap();
         let replayed = response.headers().contains_key("idempotency-replayed");
         let status = response.status().as_u16();
-        (status, replayed, serde_json::from_slice(&response.bytes().await.unwrap()).unwrap())
+        (
+            status,
+            replayed,
+            serde_json::from_slice(&response.bytes().await.unwrap()).unwrap(),
+        )
     }
 
     pub(crate) async fn add(&self, item: &str, behavior: &str, key: &str) -> (u16, bool, Value) {
-        self.call("POST", &format!("/v1/items/{item}/{behavior}"), key).await
+        self.call("POST", &format!("/v1/items/{item}/{behavior}"), key)
+            .await
     }
 
     pub(crate) async fn count(&self, item: &str) -> i64 {
-        self.call("GET", &format!("/v1/items/{item}"), "-").await.2.as_i64().unwrap()
+        self.call("GET", &format!("/v1/items/{item}"), "-")
+            .await
+            .2
+            .as_i64()
+            .unwrap()
     }
 }

@@ -8,10 +8,22 @@ const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 
 async fn add(shop: &Instance, behavior: &str, epoch: u64, flags: &str) -> u16 {
     let url = format!("https://{}/v1/items/pen/{behavior}", shop.address);
-    let request = gateway_client().post(url).header("dujiang-unit", "unit-1").header("dujiang-epoch", epoch);
-    let request = request.header("traceparent", format!("00-{TRACE}-b7ad6b7169203331-{flags}"));
+    let request = gateway_client()
+        .post(url)
+        .header("dujiang-unit", "unit-1")
+        .header("dujiang-epoch", epoch);
+    let request = request.header(
+        "traceparent",
+        format!("00-{TRACE}-b7ad6b7169203331-{flags}"),
+    );
     let key = format!("{behavior}-{flags}");
-    request.header("idempotency-key", key).send().await.unwrap().status().as_u16()
+    request
+        .header("idempotency-key", key)
+        .send()
+        .await
+        .unwrap()
+        .status()
+        .as_u16()
 }
 
 #[tokio::test]
@@ -27,7 +39,9 @@ async fn database_log_includes_sampled_trace_id() {
     assert_eq!(add(&shop, "ok", 2, "01").await, 503);
     let log = postgres.log();
     let about = |state: &str| -> Vec<&str> {
-        let entry = log.lines().filter_map(|line| line.split_once("] ")?.1.strip_prefix(state));
+        let entry = log
+            .lines()
+            .filter_map(|line| line.split_once("] ")?.1.strip_prefix(state));
         entry.filter(|entry| entry.contains("ERROR:  ")).collect()
     };
     let divided = "shop app@app ERROR:  division by zero";

@@ -41,7 +41,12 @@ struct ProofState {
 
 impl Barrier {
     pub(super) fn new(context: Arc<Context>, primary: Primary) -> Self {
-        Self { context, primary, begun: AtomicU64::new(0), state: Mutex::default() }
+        Self {
+            context,
+            primary,
+            begun: AtomicU64::new(0),
+            state: Mutex::default(),
+        }
     }
 
     /// Returns once every commit that precedes this call is replicated. Cancel-safe.
@@ -61,10 +66,15 @@ impl Barrier {
             if session.query(IS_REPLICATED).await? != [["t"]] {
                 session.query(REPLICATED_COMMIT).await?;
             }
-            *state = ProofState { session: Some(session), proven: number };
+            *state = ProofState {
+                session: Some(session),
+                proven: number,
+            };
             Ok(())
         };
         let timed_out = |_| Fatal::new("57014", "the standbys did not confirm it in time");
-        tokio::time::timeout(PROOF_TIMEOUT, prove).await.map_err(timed_out)?
+        tokio::time::timeout(PROOF_TIMEOUT, prove)
+            .await
+            .map_err(timed_out)?
     }
 }

@@ -64,9 +64,21 @@ impl CancelTargets {
 
         let secret = rand::random();
         let cancelled = Arc::new(Notify::new());
-        targets.insert(pid, Target { secret, backend: Some(backend), cancelled: cancelled.clone() });
+        targets.insert(
+            pid,
+            Target {
+                secret,
+                backend: Some(backend),
+                cancelled: cancelled.clone(),
+            },
+        );
 
-        Some(Registration { targets: self, pid, secret, cancelled })
+        Some(Registration {
+            targets: self,
+            pid,
+            secret,
+            cancelled,
+        })
     }
 
     /// Delivers a `CancelRequest`. Like PostgreSQL, it ignores an unknown key.
@@ -81,7 +93,12 @@ impl CancelTargets {
         };
 
         let mut stream = TcpStream::connect(backend.server).await?;
-        stream.write_all(&frame(None, &[&CANCEL_REQUEST.to_be_bytes()[..], &backend.key].concat())).await?;
+        stream
+            .write_all(&frame(
+                None,
+                &[&CANCEL_REQUEST.to_be_bytes()[..], &backend.key].concat(),
+            ))
+            .await?;
 
         // The client relies on the close to know that the request was delivered.
         stream.read(&mut [0]).await.map(drop)
@@ -101,7 +118,10 @@ impl CancelTargets {
 
         let mut arms = Vec::new();
         for (given, target) in &*lock(&self.0) {
-            let backend = target.backend.as_ref().filter(|backend| backend.server == server);
+            let backend = target
+                .backend
+                .as_ref()
+                .filter(|backend| backend.server == server);
             if let Some(current) = backend.map(Backend::pid).filter(|current| current != given) {
                 arms.push(format!("WHEN {given} THEN {current}"));
             }
@@ -110,8 +130,10 @@ impl CancelTargets {
             return None;
         }
 
-        let translated =
-            format!("SELECT {function}(CASE {argument}::int {} ELSE {argument}::int END)", arms.join(" "));
+        let translated = format!(
+            "SELECT {function}(CASE {argument}::int {} ELSE {argument}::int END)",
+            arms.join(" ")
+        );
         let body = [name, translated.as_bytes(), &body[sql.len()..]].concat();
         Some(Message(frame(Some(message.kind()), &body).freeze()))
     }
@@ -119,13 +141,18 @@ impl CancelTargets {
 
 /// The function and its argument, if the whole statement is one call of a signal function on a number or `$1`.
 fn parse_signal_call(sql: &str) -> Option<(&str, &str)> {
-    let (keyword, call) = sql.trim().trim_end_matches(';').split_once(char::is_whitespace)?;
+    let (keyword, call) = sql
+        .trim()
+        .trim_end_matches(';')
+        .split_once(char::is_whitespace)?;
     let (function, argument) = call.trim().strip_suffix(')')?.split_once('(')?;
     let name = function.trim().trim_start_matches("pg_catalog.");
     let argument = argument.trim();
 
     let is_call = keyword.eq_ignore_ascii_case("SELECT")
-        && SIGNAL_FUNCTIONS.iter().any(|known| known.eq_ignore_ascii_case(name))
+        && SIGNAL_FUNCTIONS
+            .iter()
+            .any(|known| known.eq_ignore_ascii_case(name))
         && (argument == "$1" || argument.parse::<u32>().is_ok());
     is_call.then_some((function, argument))
 }
@@ -162,7 +189,10 @@ mod tests {
     use super::*;
 
     fn backend(port: u16, pid: u32) -> Backend {
-        Backend { server: ([127, 0, 0, 1], port).into(), key: [pid.to_be_bytes(), [9; 4]].concat().into() }
+        Backend {
+            server: ([127, 0, 0, 1], port).into(),
+            key: [pid.to_be_bytes(), [9; 4]].concat().into(),
+        }
     }
 
     #[test]
@@ -180,14 +210,16 @@ mod tests {
     fn translates_only_signal_calls_and_only_after_a_move() {
         let targets = CancelTargets::default();
         let message = |kind, body: &str| Message(frame(Some(kind), body.as_bytes()).freeze());
-        let translate = |port, kind, body| targets.translate(&message(kind, body), backend(port, 0).server);
+        let translate =
+            |port, kind, body| targets.translate(&message(kind, body), backend(port, 0).server);
         let parse = "\0SELECT pg_cancel_backend($1);\0\0\0";
 
         let client = targets.register(backend(1, 70)).unwrap();
         assert_eq!(translate(1, b'P', parse), None);
 
         client.set_backend(Some(backend(2, 81)));
-        let expected = "\0SELECT pg_cancel_backend(CASE $1::int WHEN 70 THEN 81 ELSE $1::int END)\0\0\0";
+        let expected =
+            "\0SELECT pg_cancel_backend(CASE $1::int WHEN 70 THEN 81 ELSE $1::int END)\0\0\0";
         assert_eq!(translate(2, b'P', parse), Some(message(b'P', expected)));
         assert_eq!(translate(3, b'P', parse), None);
 

@@ -19,7 +19,9 @@ use super::cancellation::{Backend, CancelTargets, Registration};
 use super::relay::{ClientSession, End, relay};
 use super::server::{Primary, ServerSession};
 use super::session_state::ObservedState;
-use super::wire::{CANCEL_REQUEST, Fatal, GSS_REQUEST, SSL_REQUEST, frame, integer, invalid, strings};
+use super::wire::{
+    CANCEL_REQUEST, Fatal, GSS_REQUEST, SSL_REQUEST, frame, integer, invalid, strings,
+};
 use crate::context::{Context, RETRY_DELAY, Routes, accept};
 
 /// PostgreSQL's limit for startup packets.
@@ -39,8 +41,11 @@ struct Endpoint {
 }
 
 pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener) {
-    let endpoint =
-        Arc::new(Endpoint { context, barriers: Mutex::default(), cancel_targets: CancelTargets::default() });
+    let endpoint = Arc::new(Endpoint {
+        context,
+        barriers: Mutex::default(),
+        cancel_targets: CancelTargets::default(),
+    });
     accept(listener, |stream| endpoint.clone().serve_client(stream)).await;
 }
 
@@ -69,15 +74,20 @@ impl Startup {
 
 /// Reads a length and that many bytes, less the four of the length. For the small messages before authentication.
 async fn read_packet(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
-    let length =
-        (stream.read_u32().await? as usize).checked_sub(4).filter(|length| *length <= STARTUP_BYTES_MAX);
-    let mut packet = vec![0; length.ok_or_else(|| invalid("a startup packet has an invalid length"))?];
+    let length = (stream.read_u32().await? as usize)
+        .checked_sub(4)
+        .filter(|length| *length <= STARTUP_BYTES_MAX);
+    let mut packet =
+        vec![0; length.ok_or_else(|| invalid("a startup packet has an invalid length"))?];
     stream.read_exact(&mut packet).await?;
     Ok(packet)
 }
 
 fn backend(primary: &Primary, session: &ServerSession) -> Backend {
-    Backend { server: primary.location.address, key: session.key.clone() }
+    Backend {
+        server: primary.location.address,
+        key: session.key.clone(),
+    }
 }
 
 /// Resolves when a client cancels a statement that a move is holding, which must then not run on the next primary.
@@ -120,7 +130,9 @@ impl Endpoint {
         let startup = timeout(EXCHANGE_TIMEOUT, self.authenticate(&mut client.stream))
             .await
             .map_err(io::Error::from)?;
-        let Some(startup) = startup? else { return Ok(()) };
+        let Some(startup) = startup? else {
+            return Ok(());
+        };
         let mut routes = self.context.routes.subscribe();
 
         let (mut primary, mut server, registration) = loop {
@@ -134,12 +146,20 @@ impl Endpoint {
         // AuthenticationOk, ParameterStatus, BackendKeyData and ReadyForQuery.
         client.sendable.unsplit(frame(Some(b'R'), &[0; 4]));
         client.sendable.extend_from_slice(&server.parameters);
-        client.sendable.unsplit(frame(Some(b'K'), &registration.key()));
+        client
+            .sendable
+            .unsplit(frame(Some(b'K'), &registration.key()));
         client.sendable.unsplit(frame(Some(b'Z'), b"I"));
 
         loop {
-            let end =
-                relay(client, &mut server, &self.barrier(primary), &self.cancel_targets, &mut routes).await?;
+            let end = relay(
+                client,
+                &mut server,
+                &self.barrier(primary),
+                &self.cancel_targets,
+                &mut routes,
+            )
+            .await?;
             if end == End::Disconnected {
                 let _ = timeout(EXCHANGE_TIMEOUT, server.close()).await;
                 return Ok(());
@@ -162,11 +182,15 @@ impl Endpoint {
         mut old: ServerSession,
         startup: &Startup,
     ) -> Result<(Primary, ServerSession), Fatal> {
-        let saved = timeout(EXCHANGE_TIMEOUT, state.save(&mut old)).await.map_err(io::Error::from)??;
+        let saved = timeout(EXCHANGE_TIMEOUT, state.save(&mut old))
+            .await
+            .map_err(io::Error::from)??;
         old.close().await;
 
         let (primary, mut new) = self.connect(startup).await?;
-        timeout(EXCHANGE_TIMEOUT, saved.restore(&mut new)).await.map_err(io::Error::from)??;
+        timeout(EXCHANGE_TIMEOUT, saved.restore(&mut new))
+            .await
+            .map_err(io::Error::from)??;
 
         Ok((primary, new))
     }
@@ -178,7 +202,11 @@ impl Endpoint {
             match integer(&packet) {
                 Some(SSL_REQUEST | GSS_REQUEST) => stream.write_all(b"N").await?,
                 Some(CANCEL_REQUEST) => {
-                    return Ok(self.cancel_targets.cancel(&packet[4..]).await.map(|()| None)?);
+                    return Ok(self
+                        .cancel_targets
+                        .cancel(&packet[4..])
+                        .await
+                        .map(|()| None)?);
                 }
                 Some(version) if version >> 16 == 3 => break packet,
                 _ => return Err(Fatal::new("0A000", "only protocol version 3 is supported")),
@@ -186,18 +214,24 @@ impl Endpoint {
         };
         if packet[2..4] != [0, 0] {
             // NegotiateProtocolVersion
-            stream.write_all(&frame(Some(b'v'), &[0, 3, 0, 0, 0, 0, 0, 0])).await?;
+            stream
+                .write_all(&frame(Some(b'v'), &[0, 3, 0, 0, 0, 0, 0, 0]))
+                .await?;
         }
         // AuthenticationCleartextPassword. The connection does not leave the host.
-        stream.write_all(&frame(Some(b'R'), &3_u32.to_be_bytes())).await?;
+        stream
+            .write_all(&frame(Some(b'R'), &3_u32.to_be_bytes()))
+            .await?;
         let (kind, password) = (stream.read_u8().await?, read_packet(stream).await?);
         if kind != b'p'
-            || !self
-                .context
-                .key
-                .is_token(&String::from_utf8_lossy(strings(&password).next().unwrap_or_default()))
+            || !self.context.key.is_token(&String::from_utf8_lossy(
+                strings(&password).next().unwrap_or_default(),
+            ))
         {
-            return Err(Fatal::new("28P01", "password authentication failed; use DATABASE_URL"));
+            return Err(Fatal::new(
+                "28P01",
+                "password authentication failed; use DATABASE_URL",
+            ));
         }
         Ok(Some(Startup::parse(&packet[4..])))
     }
@@ -211,7 +245,13 @@ impl Endpoint {
                 .find(|unit| unit.as_str() == database || database == name && routes.len() == 1)
                 .cloned()
         };
-        drop(timeout(DISCOVERY_TIMEOUT, routes.wait_for(|routes| find(routes).is_some())).await);
+        drop(
+            timeout(
+                DISCOVERY_TIMEOUT,
+                routes.wait_for(|routes| find(routes).is_some()),
+            )
+            .await,
+        );
         let routes = routes.borrow();
         find(&routes).ok_or_else(|| {
             Fatal::new(
@@ -229,8 +269,14 @@ impl Endpoint {
         &self,
         Startup { database, options }: &Startup,
     ) -> Result<(Primary, ServerSession), Fatal> {
-        let (deadline, mut routes) = (Instant::now() + HOLD_TIMEOUT, self.context.routes.subscribe());
-        let mut cause = Fatal::new("57P03", format!("{database} has no primary; see `dujiang status`"));
+        let (deadline, mut routes) = (
+            Instant::now() + HOLD_TIMEOUT,
+            self.context.routes.subscribe(),
+        );
+        let mut cause = Fatal::new(
+            "57P03",
+            format!("{database} has no primary; see `dujiang status`"),
+        );
         while Instant::now() < deadline {
             routes.mark_unchanged();
             let unit = self.unit(database).await?;
@@ -255,7 +301,8 @@ impl Endpoint {
         let (mut barriers, key) = (lock(&self.barriers), (primary.unit.clone(), primary.epoch));
         barriers.retain(|_, barrier| barrier.strong_count() > 0);
         let barrier = barriers.get(&key).and_then(Weak::upgrade);
-        let barrier = barrier.unwrap_or_else(|| Arc::new(Barrier::new(self.context.clone(), primary)));
+        let barrier =
+            barrier.unwrap_or_else(|| Arc::new(Barrier::new(self.context.clone(), primary)));
         barriers.insert(key, Arc::downgrade(&barrier));
         barrier
     }

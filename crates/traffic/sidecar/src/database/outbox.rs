@@ -9,7 +9,9 @@ use axum::http::{HeaderMap, Method, StatusCode};
 use bytes::Bytes;
 use dujiang_api::Problem;
 use dujiang_api::error::chain;
-use dujiang_api::protocol::{HEADER_AT_LEAST_ONCE, HEADER_EPOCH, HEADER_IDEMPOTENCY_KEY, HEADER_UNIT};
+use dujiang_api::protocol::{
+    HEADER_AT_LEAST_ONCE, HEADER_EPOCH, HEADER_IDEMPOTENCY_KEY, HEADER_UNIT,
+};
 use dujiang_api::workload::JobSpec;
 use futures_util::future::join_all;
 use jiff::Timestamp;
@@ -67,7 +69,11 @@ pub(crate) async fn relay_outbox(
             if session.is_none() && !(upstream.is_stable() && upstream.is_ready().await) {
                 continue;
             }
-            let worker = Worker { context, upstream, primary: &primary };
+            let worker = Worker {
+                context,
+                upstream,
+                primary: &primary,
+            };
             match timeout(ROUND_TIMEOUT, worker.round(session))
                 .await
                 .unwrap_or_else(|_| Err(Fatal::new("57014", "timed out")))
@@ -111,7 +117,10 @@ impl Worker<'_> {
             self.schedule(&mut session, &job).await?;
         }
         let rows = session.query(CLAIM).await?;
-        let messages: Vec<&[Bytes; 6]> = rows.iter().filter_map(|row| row[..].try_into().ok()).collect();
+        let messages: Vec<&[Bytes; 6]> = rows
+            .iter()
+            .filter_map(|row| row[..].try_into().ok())
+            .collect();
         let deliveries = messages.iter().map(async |message| {
             let id = escape_literal(&String::from_utf8_lossy(&message[0]));
             let timed_out = |_| Err(DeliveryError { reason: "timed out".to_owned(), is_final: false });
@@ -172,8 +181,14 @@ impl Worker<'_> {
         &self,
         [id, service, path, headers, is_job, body]: &[Bytes; 6],
     ) -> Result<(), DeliveryError> {
-        let invalid = |reason: String| DeliveryError { reason, is_final: true };
-        let transient = |reason: String| DeliveryError { reason, is_final: false };
+        let invalid = |reason: String| DeliveryError {
+            reason,
+            is_final: true,
+        };
+        let transient = |reason: String| DeliveryError {
+            reason,
+            is_final: false,
+        };
         let [id, service, path] =
             [id, service, path].map(|column| String::from_utf8_lossy(column).into_owned());
         let mut headers: BTreeMap<String, String> =
@@ -181,8 +196,13 @@ impl Worker<'_> {
         headers.insert(HEADER_IDEMPOTENCY_KEY.to_owned(), id);
         let mut parsed = HeaderMap::new();
         for (name, value) in &headers {
-            let header = name.parse::<axum::http::HeaderName>().ok().zip(value.parse().ok());
-            parsed.extend([header.ok_or_else(|| invalid(format!("the header {name:?} is invalid")))?]);
+            let header = name
+                .parse::<axum::http::HeaderName>()
+                .ok()
+                .zip(value.parse().ok());
+            parsed.extend([
+                header.ok_or_else(|| invalid(format!("the header {name:?} is invalid")))?
+            ]);
         }
         let response = if is_job == "t" {
             let Primary { unit, epoch, .. } = self.primary;
@@ -190,18 +210,25 @@ impl Worker<'_> {
                 .header(HEADER_UNIT, unit.as_str())
                 .header(HEADER_EPOCH, epoch.0)
                 .header("content-length", body.len());
-            let mut request =
-                request.body(Body::from(body.clone())).map_err(|error| invalid(error.to_string()))?;
+            let mut request = request
+                .body(Body::from(body.clone()))
+                .map_err(|error| invalid(error.to_string()))?;
             request.headers_mut().extend(parsed);
-            self.upstream.send(request).await.map_err(|problem| transient(problem.detail))?
+            self.upstream
+                .send(request)
+                .await
+                .map_err(|problem| transient(problem.detail))?
         } else {
             let request = egress::request(self.context, Method::POST, &service, &path)
                 .map_err(|problem| invalid(problem.detail))?;
-            let request = request.headers(parsed).header(HEADER_AT_LEAST_ONCE, "1").body(body.clone());
-            let response = request
-                .send()
-                .await
-                .map_err(|error| DeliveryError { reason: chain(&error), is_final: error.is_builder() })?;
+            let request = request
+                .headers(parsed)
+                .header(HEADER_AT_LEAST_ONCE, "1")
+                .body(body.clone());
+            let response = request.send().await.map_err(|error| DeliveryError {
+                reason: chain(&error),
+                is_final: error.is_builder(),
+            })?;
             axum::http::Response::from(response).map(Body::new)
         };
 
@@ -212,10 +239,17 @@ impl Worker<'_> {
         // A missing route or subscription may still be created.
         let is_final = matches!(
             status,
-            StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE | StatusCode::UNPROCESSABLE_ENTITY
+            StatusCode::BAD_REQUEST
+                | StatusCode::PAYLOAD_TOO_LARGE
+                | StatusCode::UNPROCESSABLE_ENTITY
         );
-        let detail = problem_detail(response.into_body()).await.unwrap_or_default();
-        Err(DeliveryError { reason: format!("the response was {status}{detail}"), is_final })
+        let detail = problem_detail(response.into_body())
+            .await
+            .unwrap_or_default();
+        Err(DeliveryError {
+            reason: format!("the response was {status}{detail}"),
+            is_final,
+        })
     }
 }
 

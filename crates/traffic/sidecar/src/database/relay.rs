@@ -73,22 +73,31 @@ pub(super) async fn relay(
         let (is_moving, has_ended) = {
             let routes = routes.borrow_and_update();
             (
-                routes.get(&barrier.primary.unit).is_none_or(|route| route.database.is_none()),
+                routes
+                    .get(&barrier.primary.unit)
+                    .is_none_or(|route| route.database.is_none()),
                 has_ended(&routes, &barrier.primary),
             )
         };
         if has_ended {
             return Err(lost(tracker.is_quiet(), FAILED_OVER));
         }
-        while client.received.first().is_some_and(|kind| !is_moving || tracker.is_needed(*kind)) {
-            let Some(message) = Message::take(&mut client.received)? else { break };
+        while client
+            .received
+            .first()
+            .is_some_and(|kind| !is_moving || tracker.is_needed(*kind))
+        {
+            let Some(message) = Message::take(&mut client.received)? else {
+                break;
+            };
             if message.kind() == b'X' && tracker.is_quiet() {
                 return Ok(End::Disconnected);
             }
             tracker.on_request(message.kind());
             client.state.on_request(&message);
-            let message =
-                cancel_targets.translate(&message, barrier.primary.location.address).unwrap_or(message);
+            let message = cancel_targets
+                .translate(&message, barrier.primary.location.address)
+                .unwrap_or(message);
             requests.extend_from_slice(&message.0);
             needs_flush = true;
         }
@@ -96,7 +105,11 @@ pub(super) async fn relay(
             return Ok(End::Released);
         }
 
-        let is_held = is_moving && client.received.first().is_some_and(|kind| !tracker.is_needed(*kind));
+        let is_held = is_moving
+            && client
+                .received
+                .first()
+                .is_some_and(|kind| !tracker.is_needed(*kind));
         let server_failed = |error: io::Error| lost(tracker.is_quiet(), &error.to_string());
         tokio::select! {
             biased;
@@ -122,7 +135,9 @@ pub(super) async fn relay(
 const FAILED_OVER: &str = "the database has failed over";
 
 fn has_ended(routes: &Routes, primary: &Primary) -> bool {
-    routes.get(&primary.unit).is_none_or(|route| route.epoch != primary.epoch)
+    routes
+        .get(&primary.unit)
+        .is_none_or(|route| route.epoch != primary.epoch)
 }
 
 fn is_fatal(error: &[u8]) -> bool {
@@ -131,16 +146,26 @@ fn is_fatal(error: &[u8]) -> bool {
 
 /// The loss of the server session. Only if no request was outstanding is it certain that nothing more was committed.
 fn lost(is_quiet: bool, cause: &str) -> Fatal {
-    if is_quiet { Fatal::new("57P01", format!("{cause}; reconnect")) } else { unknown_outcome(cause) }
+    if is_quiet {
+        Fatal::new("57P01", format!("{cause}; reconnect"))
+    } else {
+        unknown_outcome(cause)
+    }
 }
 
 /// `transaction_resolution_unknown`
 fn unknown_outcome(cause: &str) -> Fatal {
-    Fatal::new("08007", format!("the outcome of the transaction is unknown: {cause}"))
+    Fatal::new(
+        "08007",
+        format!("the outcome of the transaction is unknown: {cause}"),
+    )
 }
 
 /// Writes some bytes, or flushes once all are written. Returns whether there is more to do. Cancel-safe.
-async fn write_some(stream: &mut (impl AsyncWrite + Unpin), bytes: &mut BytesMut) -> io::Result<bool> {
+async fn write_some(
+    stream: &mut (impl AsyncWrite + Unpin),
+    bytes: &mut BytesMut,
+) -> io::Result<bool> {
     if bytes.has_remaining() {
         stream.write_buf(bytes).await.map(|_| true)
     } else {

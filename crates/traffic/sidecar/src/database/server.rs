@@ -31,7 +31,11 @@ impl Primary {
     /// The unit's primary, unless it is moving.
     pub(super) fn of(routes: &Routes, unit: &UnitId) -> Option<Self> {
         let route = routes.get(unit)?;
-        Some(Self { unit: unit.clone(), epoch: route.epoch, location: route.database.clone()? })
+        Some(Self {
+            unit: unit.clone(),
+            epoch: route.epoch,
+            location: route.database.clone()?,
+        })
     }
 }
 
@@ -48,7 +52,11 @@ pub(super) struct ServerSession {
 
 impl ServerSession {
     /// Logs in and checks the epoch and the slots. `options` holds further startup parameters, each as `NAME\0VALUE\0`.
-    pub(super) async fn open(context: &Context, primary: &Primary, options: &[u8]) -> Result<Self, Fatal> {
+    pub(super) async fn open(
+        context: &Context,
+        primary: &Primary,
+        options: &[u8],
+    ) -> Result<Self, Fatal> {
         let open = async {
             let mut session = Self::connect(context, primary).await?;
             let name = &context.name;
@@ -56,38 +64,69 @@ impl ServerSession {
             session
                 .send(&frame(
                     None,
-                    &[&PROTOCOL_VERSION.to_be_bytes(), login.as_bytes(), options, b"\0"].concat(),
+                    &[
+                        &PROTOCOL_VERSION.to_be_bytes(),
+                        login.as_bytes(),
+                        options,
+                        b"\0",
+                    ]
+                    .concat(),
                 ))
                 .await?;
             session
-                .authenticate(&context.bindings()?.passwords.remove(&primary.unit).unwrap_or_default().0)
+                .authenticate(
+                    &context
+                        .bindings()?
+                        .passwords
+                        .remove(&primary.unit)
+                        .unwrap_or_default()
+                        .0,
+                )
                 .await?;
             let slots = multirange(&primary.location.slots);
-            session.query(format!("SELECT dujiang.enter({}, '{slots}')", primary.epoch)).await?;
+            session
+                .query(format!(
+                    "SELECT dujiang.enter({}, '{slots}')",
+                    primary.epoch
+                ))
+                .await?;
             Ok(session)
         };
-        tokio::time::timeout(CONNECT_TIMEOUT, open).await.map_err(io::Error::from)?
+        tokio::time::timeout(CONNECT_TIMEOUT, open)
+            .await
+            .map_err(io::Error::from)?
     }
 
     async fn connect(context: &Context, primary: &Primary) -> io::Result<Self> {
-        let connector =
-            Connector::to_database(&context.identity, &primary.location.dc).map_err(io::Error::other)?;
+        let connector = Connector::to_database(&context.identity, &primary.location.dc)
+            .map_err(io::Error::other)?;
         let mut stream = TcpStream::connect(primary.location.address).await?;
         stream.set_nodelay(true)?;
-        stream.write_all(&frame(None, &SSL_REQUEST.to_be_bytes())).await?;
+        stream
+            .write_all(&frame(None, &SSL_REQUEST.to_be_bytes()))
+            .await?;
         if stream.read_u8().await? != b'S' {
             return Err(io::Error::other("the server does not accept TLS"));
         }
-        let stream = connector.connect(primary.location.address.ip(), stream).await?;
-        Ok(Self { stream, buffer: BytesMut::new(), parameters: Vec::new(), key: Bytes::new() })
+        let stream = connector
+            .connect(primary.location.address.ip(), stream)
+            .await?;
+        Ok(Self {
+            stream,
+            buffer: BytesMut::new(),
+            parameters: Vec::new(),
+            key: Bytes::new(),
+        })
     }
 
     async fn authenticate(&mut self, password: &str) -> Result<(), Fatal> {
         // The certificate already proves that the server is a database.
         let mut scram = ScramSha256::new(password.as_bytes(), ChannelBinding::unsupported());
         loop {
-            let (message, mut reply) =
-                (Message::read(&mut self.stream, &mut self.buffer).await?, BytesMut::new());
+            let (message, mut reply) = (
+                Message::read(&mut self.stream, &mut self.buffer).await?,
+                BytesMut::new(),
+            );
             match (message.kind(), integer(message.body())) {
                 (b'R', Some(10)) => {
                     frontend::sasl_initial_response(SCRAM_SHA_256, scram.message(), &mut reply)?;
@@ -115,7 +154,8 @@ impl ServerSession {
 
     /// Runs a simple query, and returns the rows of all its statements.
     pub(super) async fn query(&mut self, sql: impl AsRef<[u8]>) -> Result<Vec<Vec<Bytes>>, Fatal> {
-        self.exchange(&frame(Some(b'Q'), &[sql.as_ref(), b"\0"].concat())).await
+        self.exchange(&frame(Some(b'Q'), &[sql.as_ref(), b"\0"].concat()))
+            .await
     }
 
     /// Sends messages that end with one `Query` or `Sync`. A warning counts as an error, because it is how PostgreSQL

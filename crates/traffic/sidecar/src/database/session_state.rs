@@ -55,8 +55,9 @@ impl ObservedState {
     fn scan(&mut self, sql: &[u8]) {
         let is_separator =
             |byte: &u8| !(byte.is_ascii_alphanumeric() || b"_.$\"".contains(byte) || *byte > 127);
-        let mut words =
-            sql.split(is_separator).filter(|word| !word.is_empty() && !word.eq_ignore_ascii_case(b"session"));
+        let mut words = sql
+            .split(is_separator)
+            .filter(|word| !word.is_empty() && !word.eq_ignore_ascii_case(b"session"));
         while let Some(word) = words.next() {
             let is_call = word
                 .rsplit(|byte| *byte == b'.')
@@ -66,7 +67,8 @@ impl ObservedState {
                 continue;
             }
             let name = String::from_utf8_lossy(words.next().unwrap_or_default()).replace('"', "");
-            if is_call && name.starts_with('$') || self.custom_settings.len() >= CUSTOM_SETTINGS_MAX {
+            if is_call && name.starts_with('$') || self.custom_settings.len() >= CUSTOM_SETTINGS_MAX
+            {
                 self.has_unknown_setting = true;
             } else if name.contains('.') {
                 self.custom_settings.insert(name);
@@ -78,21 +80,32 @@ impl ObservedState {
     pub(super) async fn save(&self, session: &mut ServerSession) -> Result<SavedSession, Fatal> {
         // admin_shutdown, after which connection pools reconnect.
         let lost = |what: &str| {
-            Fatal::new("57P01", format!("the database has moved, and {what} cannot be restored; reconnect"))
+            Fatal::new(
+                "57P01",
+                format!("the database has moved, and {what} cannot be restored; reconnect"),
+            )
         };
         if self.has_unknown_setting {
             return Err(lost("a parameter set by set_config"));
         }
-        let names = self.custom_settings.iter().map(String::as_str).collect::<Vec<_>>().join(",");
+        let names = self
+            .custom_settings
+            .iter()
+            .map(String::as_str)
+            .collect::<Vec<_>>()
+            .join(",");
         let custom = format!(
             "SELECT 's', pg_catalog.format('%L, %L', name, value), '', '' FROM pg_catalog.string_to_table('{names}', ',') AS name,
                 pg_catalog.current_setting(name, true) AS value WHERE value IS NOT NULL"
         );
         let (mut settings, mut statements) = (Vec::new(), Vec::new());
         for row in session.query(format!("{custom}; {INSPECT}")).await? {
-            let [kind, name, sql, types] = &row[..] else { continue };
+            let [kind, name, sql, types] = &row[..] else {
+                continue;
+            };
             match &kind[..] {
-                b"s" => settings.extend([b"SELECT pg_catalog.set_config(", &name[..], b", false);"].concat()),
+                b"s" => settings
+                    .extend([b"SELECT pg_catalog.set_config(", &name[..], b", false);"].concat()),
                 b"q" => statements.push(query(sql)),
                 b"p" => statements.push(with_sync(&parse(name, sql, types))),
                 _ => return Err(lost(&String::from_utf8_lossy(name))),
@@ -108,11 +121,17 @@ impl SavedSession {
     /// Restores the settings, which must succeed, and the statements. One that has become invalid is left out, so that
     /// using it fails as it would have before.
     pub(super) async fn restore(&self, session: &mut ServerSession) -> Result<(), Fatal> {
-        let Some((settings, statements)) = self.0.split_first() else { return Ok(()) };
+        let Some((settings, statements)) = self.0.split_first() else {
+            return Ok(());
+        };
         session.exchange(settings).await?;
         for statement in statements {
             if session.exchange(statement).await.is_err() {
-                while Message::read(&mut session.stream, &mut session.buffer).await?.kind() != b'Z' {}
+                while Message::read(&mut session.stream, &mut session.buffer)
+                    .await?
+                    .kind()
+                    != b'Z'
+                {}
             }
         }
         Ok(())
@@ -129,8 +148,10 @@ fn with_sync(message: &[u8]) -> Vec<u8> {
 
 /// A `Parse` message. `types` holds comma-separated OIDs.
 fn parse(name: &[u8], sql: &[u8], types: &[u8]) -> Vec<u8> {
-    let types: Vec<u32> =
-        String::from_utf8_lossy(types).split(',').filter_map(|oid| oid.parse().ok()).collect();
+    let types: Vec<u32> = String::from_utf8_lossy(types)
+        .split(',')
+        .filter_map(|oid| oid.parse().ok())
+        .collect();
     let mut body = [name, b"\0", sql, b"\0"].concat();
     body.put_u16(u16::try_from(types.len()).unwrap_or(u16::MAX));
     body.extend(types.into_iter().flat_map(u32::to_be_bytes));
@@ -146,8 +167,16 @@ mod tests {
     #[test]
     fn finds_custom_parameters() {
         for (sql, names, has_unknown) in [
-            ("set session \"app\".\"user\" = 1; SET work_mem TO '1MB'", &["app.user"][..], false),
-            ("SELECT pg_catalog.SET_CONFIG('app.tenant', $1, false)", &["app.tenant"], false),
+            (
+                "set session \"app\".\"user\" = 1; SET work_mem TO '1MB'",
+                &["app.user"][..],
+                false,
+            ),
+            (
+                "SELECT pg_catalog.SET_CONFIG('app.tenant', $1, false)",
+                &["app.tenant"],
+                false,
+            ),
             ("SELECT set_config($1, $2, false)", &[], true),
             ("UPDATE t SET a = $1 OFFSET 1", &[], false),
         ] {

@@ -99,7 +99,11 @@ mod tests {
                 continue;
             }
             let (kind, body) = (step.as_bytes()[1], step.get(3..).unwrap_or_default());
-            let body = if kind == b'C' { format!("{body}\0") } else { body.to_owned() };
+            let body = if kind == b'C' {
+                format!("{body}\0")
+            } else {
+                body.to_owned()
+            };
             if tracker.on_response(kind, body.as_bytes()) {
                 commits.push(&step[1..]);
             }
@@ -112,7 +116,11 @@ mod tests {
         for (script, commits, is_idle) in [
             (">Q <C:INSERT <Z:I", &["C:INSERT", "Z:I"][..], true),
             (">Q <C:BEGIN <Z:T >PBES <C:UPDATE <Z:T", &[], false),
-            (">Q <C:BEGIN <C:UPDATE <C:COMMIT <C:BEGIN <Z:T", &["C:COMMIT", "Z:T"], false),
+            (
+                ">Q <C:BEGIN <C:UPDATE <C:COMMIT <C:BEGIN <Z:T",
+                &["C:COMMIT", "Z:T"],
+                false,
+            ),
             (">Q <C:BEGIN <Z:T >BEH <C:COMMIT", &["C:COMMIT"], false),
             (">BEH <C:INSERT >S <Z:I", &["C:INSERT", "Z:I"], true),
             (">BES <s <Z:I", &["Z:I"], true),
@@ -123,7 +131,11 @@ mod tests {
             (">Q <C:BEGIN <E <Z:E", &[], false),
         ] {
             let (tracker, found) = play(script);
-            assert_eq!((&found[..], tracker.is_idle()), (commits, is_idle), "{script}");
+            assert_eq!(
+                (&found[..], tracker.is_idle()),
+                (commits, is_idle),
+                "{script}"
+            );
         }
     }
 

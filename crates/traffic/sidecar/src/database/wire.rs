@@ -22,19 +22,31 @@ pub(super) struct Fatal {
 
 impl Fatal {
     pub(super) fn new(sqlstate: &str, message: impl Into<String>) -> Self {
-        Self { sqlstate: sqlstate.to_owned(), message: message.into() }
+        Self {
+            sqlstate: sqlstate.to_owned(),
+            message: message.into(),
+        }
     }
 
     /// Decodes the body of an `ErrorResponse` or `NoticeResponse`.
     pub(super) fn decode(body: &[u8]) -> Self {
-        let field =
-            |code| strings(body).find_map(|field| field.strip_prefix(&[code])).map(String::from_utf8_lossy);
-        Self::new(&field(b'C').unwrap_or_default(), field(b'M').unwrap_or_default())
+        let field = |code| {
+            strings(body)
+                .find_map(|field| field.strip_prefix(&[code]))
+                .map(String::from_utf8_lossy)
+        };
+        Self::new(
+            &field(b'C').unwrap_or_default(),
+            field(b'M').unwrap_or_default(),
+        )
     }
 
     pub(super) fn encode(&self) -> BytesMut {
         let Self { sqlstate, message } = self;
-        frame(Some(b'E'), format!("SFATAL\0VFATAL\0C{sqlstate}\0M{message}\0\0").as_bytes())
+        frame(
+            Some(b'E'),
+            format!("SFATAL\0VFATAL\0C{sqlstate}\0M{message}\0\0").as_bytes(),
+        )
     }
 }
 
@@ -42,7 +54,11 @@ impl From<io::Error> for Fatal {
     fn from(error: io::Error) -> Self {
         // protocol_violation, or connection_failure
         Self::new(
-            if error.kind() == io::ErrorKind::InvalidData { "08P01" } else { "08006" },
+            if error.kind() == io::ErrorKind::InvalidData {
+                "08P01"
+            } else {
+                "08006"
+            },
             error.to_string(),
         )
     }
@@ -63,11 +79,16 @@ impl Message {
 
     /// Removes the first message from the buffer, if it is complete.
     pub(super) fn take(buffer: &mut BytesMut) -> io::Result<Option<Self>> {
-        let Some(length) = buffer.get(1..).and_then(integer) else { return Ok(None) };
+        let Some(length) = buffer.get(1..).and_then(integer) else {
+            return Ok(None);
+        };
         if !(4..=MESSAGE_BYTES_MAX).contains(&(length as usize)) {
-            return Err(invalid("a message has an invalid length, or exceeds 64 MiB"));
+            return Err(invalid(
+                "a message has an invalid length, or exceeds 64 MiB",
+            ));
         }
-        Ok((buffer.len() > length as usize).then(|| Self(buffer.split_to(length as usize + 1).freeze())))
+        Ok((buffer.len() > length as usize)
+            .then(|| Self(buffer.split_to(length as usize + 1).freeze())))
     }
 
     /// Reads until the buffer has a complete message. Cancel-safe.
@@ -87,7 +108,14 @@ impl Message {
     pub(super) fn columns(&self) -> Vec<Bytes> {
         let (mut columns, mut at) = (Vec::new(), 7);
         while let Some(length) = self.0.get(at..).and_then(integer) {
-            let end = self.0.len().min(at + 4 + if length == u32::MAX { 0 } else { length as usize });
+            let end = self.0.len().min(
+                at + 4
+                    + if length == u32::MAX {
+                        0
+                    } else {
+                        length as usize
+                    },
+            );
             columns.push(self.0.slice(at + 4..end));
             at = end;
         }
@@ -118,10 +146,16 @@ pub(super) fn frame(kind: Option<u8>, body: &[u8]) -> BytesMut {
 }
 
 /// Reads some bytes. The end of the stream is an error. Cancel-safe.
-pub(super) async fn fill(stream: &mut (impl AsyncRead + Unpin), buffer: &mut BytesMut) -> io::Result<()> {
+pub(super) async fn fill(
+    stream: &mut (impl AsyncRead + Unpin),
+    buffer: &mut BytesMut,
+) -> io::Result<()> {
     buffer.reserve(READ_BYTES);
     match stream.read_buf(buffer).await? {
-        0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the connection was closed")),
+        0 => Err(io::Error::new(
+            io::ErrorKind::UnexpectedEof,
+            "the connection was closed",
+        )),
         _ => Ok(()),
     }
 }
@@ -152,7 +186,9 @@ mod tests {
     #[test]
     fn rejects_invalid_lengths() {
         for length in [0, 3, u32::MAX] {
-            assert!(Message::take(&mut [&b"Q"[..], &length.to_be_bytes()].concat()[..].into()).is_err());
+            assert!(
+                Message::take(&mut [&b"Q"[..], &length.to_be_bytes()].concat()[..].into()).is_err()
+            );
         }
     }
 }

@@ -21,16 +21,25 @@ const WITH_VALUES: [&str; 4] = ["job", "process", "objective", "le"];
 
 /// Names and labels of all series in the rule tests.
 fn fixture_series() -> Vec<(String, Labels)> {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../crates/host/telemetry/rules/alerts.test.yml");
+    let path = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../crates/host/telemetry/rules/alerts.test.yml"
+    );
     let text = std::fs::read_to_string(path).unwrap();
-    let series = text.split("series: '").skip(1).map(|rest| rest.split_once('\'').unwrap().0);
+    let series = text
+        .split("series: '")
+        .skip(1)
+        .map(|rest| rest.split_once('\'').unwrap().0);
     let read = |series: &str| {
         let (name, labels) = series.split_once('{').unwrap();
         let label = |label: &str| {
             let (name, value) = label.split_once('=').unwrap();
             (name.to_owned(), value.trim_matches('"').to_owned())
         };
-        (name.to_owned(), labels.trim_end_matches('}').split(',').map(label).collect())
+        (
+            name.to_owned(),
+            labels.trim_end_matches('}').split(',').map(label).collect(),
+        )
     };
     series.map(read).collect()
 }
@@ -40,7 +49,9 @@ async fn wait_for_series(cluster: &Cluster, expression: &str) -> Labels {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let response = cluster.dujiang(&["query", expression, "-o", "json"]).await;
-        let response: Value = response.map(|text| serde_json::from_str(&text).unwrap()).unwrap_or_default();
+        let response: Value = response
+            .map(|text| serde_json::from_str(&text).unwrap())
+            .unwrap_or_default();
         if let Some(series) = response["data"]["result"].get(0) {
             return serde_json::from_value(series["metric"].clone()).unwrap();
         }
@@ -52,11 +63,16 @@ async fn wait_for_series(cluster: &Cluster, expression: &str) -> Labels {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: whole-platform scenario"]
 async fn rules_match_real_metrics_and_fire() {
-    let cluster = Cluster::prepare_with_witness().unwrap().up_ha().await.unwrap();
+    let cluster = Cluster::prepare_with_witness()
+        .unwrap()
+        .up_ha()
+        .await
+        .unwrap();
     let load = cluster.load(RATE, Mix::default(), 61).await.unwrap();
     // A pool without an engine and a tenant with a budget, for the cloud's metrics.
     let incus = json!({"url": "https://127.0.0.1:1", "fingerprint": "0".repeat(64), "storage_pool": "none"});
-    let prices = json!({"cpu": "1", "memory": "1", "storage": "1", "instance": "1", "database": "1"});
+    let prices =
+        json!({"cpu": "1", "memory": "1", "storage": "1", "instance": "1", "database": "1"});
     for (plural, name, spec) in [
         ("zones", "dmz", json!({"approval": false})),
         (
@@ -69,37 +85,75 @@ async fn rules_match_real_metrics_and_fire() {
             "first",
             json!({"effective_from": "2020-01-01T00:00:00Z", "currency": "CNY", "prices": prices}),
         ),
-        ("tenants", "emei", json!({"budget": "1.00", "shares": {"bank": 100}})),
+        (
+            "tenants",
+            "emei",
+            json!({"budget": "1.00", "shares": {"bank": 100}}),
+        ),
     ] {
-        cluster.control().unwrap().dynamic(plural).put(name, &json!({"spec": spec}), None).await.unwrap();
+        cluster
+            .control()
+            .unwrap()
+            .dynamic(plural)
+            .put(name, &json!({"spec": spec}), None)
+            .await
+            .unwrap();
     }
     let fixtures = fixture_series();
-    assert!(fixtures.len() > 50, "too few fixture series were parsed: {fixtures:?}");
+    assert!(
+        fixtures.len() > 50,
+        "too few fixture series were parsed: {fixtures:?}"
+    );
     for (name, labels) in fixtures {
         let matchers = labels.iter().map(|(label, value)| {
             let named = WITH_VALUES.contains(&label.as_str());
-            if named { format!("{label}={value:?}") } else { format!("{label}!=\"\"") }
+            if named {
+                format!("{label}={value:?}")
+            } else {
+                format!("{label}!=\"\"")
+            }
         });
         let expression = format!("{name}{{{}}}", matchers.collect::<Vec<_>>().join(","));
         let real = wait_for_series(&cluster, &expression).await;
-        let extra =
-            real.keys().find(|label| !labels.contains_key(*label) && !COMMON.contains(&label.as_str()));
+        let extra = real
+            .keys()
+            .find(|label| !labels.contains_key(*label) && !COMMON.contains(&label.as_str()));
         assert_eq!(extra, None, "the fixture of {name} lacks a label: {real:?}");
     }
     load.stop().await.unwrap();
 
     // A frozen agent loses its lease and reports that when it resumes.
-    let agent = cluster.processes(&Kind::Agent, Some(&dc(0))).unwrap().remove(0);
+    let agent = cluster
+        .processes(&Kind::Agent, Some(&dc(0)))
+        .unwrap()
+        .remove(0);
     agent.signal(Signal::SIGSTOP).unwrap();
     let deadline = Instant::now() + TIMEOUT;
-    while cluster.wait_serving().await.unwrap().units[&unit(1)].unit.status.home == dc(0) {
-        assert!(Instant::now() < deadline, "the unit did not fail over from the frozen agent");
+    while cluster.wait_serving().await.unwrap().units[&unit(1)]
+        .unit
+        .status
+        .home
+        == dc(0)
+    {
+        assert!(
+            Instant::now() < deadline,
+            "the unit did not fail over from the frozen agent"
+        );
     }
     agent.signal(Signal::SIGCONT).unwrap();
     // Only the etcd member alert can detect a lost witness.
     std::fs::write(cluster.data().join("run/power-off").join(WITNESS), "").unwrap();
-    wait_for_series(&cluster, &format!("ALERTS{{alertname=\"LeaseLost\",dc=\"{}\",unit=\"unit-1\"}}", dc(0)))
-        .await;
-    wait_for_series(&cluster, &format!("ALERTS{{alertname=\"StoreMemberDown\",target_dc=\"{WITNESS}\"}}"))
-        .await;
+    wait_for_series(
+        &cluster,
+        &format!(
+            "ALERTS{{alertname=\"LeaseLost\",dc=\"{}\",unit=\"unit-1\"}}",
+            dc(0)
+        ),
+    )
+    .await;
+    wait_for_series(
+        &cluster,
+        &format!("ALERTS{{alertname=\"StoreMemberDown\",target_dc=\"{WITNESS}\"}}"),
+    )
+    .await;
 }

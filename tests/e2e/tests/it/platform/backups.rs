@@ -18,7 +18,10 @@ use super::support::{
 
 /// Runs `dujiang db ARGS`.
 async fn db(cluster: &Cluster, args: &str) -> String {
-    cluster.dujiang(&[vec!["db"], args.split(' ').collect()].concat()).await.unwrap()
+    cluster
+        .dujiang(&[vec!["db"], args.split(' ').collect()].concat())
+        .await
+        .unwrap()
 }
 
 /// Activates a copy with a second operator's approval, and returns the finished operation.
@@ -29,9 +32,21 @@ async fn activate(cluster: &Cluster, unit: &str, copy: &str) -> Value {
 /// The files below a directory whose names start with `prefix`, in order.
 fn find_files(dir: &Path, prefix: &str) -> Vec<PathBuf> {
     let entries = dir.read_dir().unwrap().map(|entry| entry.unwrap().path());
-    let mut files: Vec<_> =
-        entries.flat_map(|it| if it.is_dir() { find_files(&it, prefix) } else { vec![it] }).collect();
-    files.retain(|file| file.file_name().unwrap().to_string_lossy().starts_with(prefix));
+    let mut files: Vec<_> = entries
+        .flat_map(|it| {
+            if it.is_dir() {
+                find_files(&it, prefix)
+            } else {
+                vec![it]
+            }
+        })
+        .collect();
+    files.retain(|file| {
+        file.file_name()
+            .unwrap()
+            .to_string_lossy()
+            .starts_with(prefix)
+    });
     files.sort();
     files
 }
@@ -43,32 +58,71 @@ async fn recovers_dropped_table_across_move_and_failover() {
     let load = cluster.load(RATE, Mix::default(), 3).await.unwrap();
     db(&cluster, "backup unit-1").await;
     // Neither primary has archived its last segment when it stops.
-    cluster.dujiang(&["move", "unit-1", "--to", "chengdu-2"]).await.unwrap();
+    cluster
+        .dujiang(&["move", "unit-1", "--to", "chengdu-2"])
+        .await
+        .unwrap();
     cluster.wait_healthy().await.unwrap();
-    cluster.postmaster(&dc(1), &unit(1)).unwrap().unwrap().kill().unwrap();
+    cluster
+        .postmaster(&dc(1), &unit(1))
+        .unwrap()
+        .unwrap()
+        .kill()
+        .unwrap();
     let is_electing = |status: &dujiang_api::status::Status| {
         (status.units[&unit(1)].unit.status.epoch.0 < 3).then(String::new)
     };
-    cluster.control().unwrap().wait_for(TIMEOUT, is_electing).await.unwrap();
-    let home = cluster.wait_healthy().await.unwrap().units[&unit(1)].unit.status.home.clone();
+    cluster
+        .control()
+        .unwrap()
+        .wait_for(TIMEOUT, is_electing)
+        .await
+        .unwrap();
+    let home = cluster.wait_healthy().await.unwrap().units[&unit(1)]
+        .unit
+        .status
+        .home
+        .clone();
     load.stop().await.unwrap();
     assert_clean(&cluster.verify().await.unwrap(), 20);
 
-    let (entries, before) =
-        (query(&cluster, "unit-1", "SELECT count(*) FROM entries").await, Timestamp::now());
+    let (entries, before) = (
+        query(&cluster, "unit-1", "SELECT count(*) FROM entries").await,
+        Timestamp::now(),
+    );
     let dba = superuser(&cluster, (0..3).find(|number| dc(*number) == home).unwrap()).await;
     let lost = "INSERT INTO dujiang_inbox VALUES ('lost-message', '', 200, ''); DROP TABLE entries CASCADE";
     dba.batch_execute(lost).await.unwrap();
 
-    for unreachable in [before + SignedDuration::from_hours(1), before - SignedDuration::from_hours(1)] {
+    for unreachable in [
+        before + SignedDuration::from_hours(1),
+        before - SignedDuration::from_hours(1),
+    ] {
         assert!(
-            failure(&cluster, &format!("db restore unit-1 --to {unreachable}")).await.contains("restorable")
+            failure(&cluster, &format!("db restore unit-1 --to {unreachable}"))
+                .await
+                .contains("restorable")
         );
     }
     let error = failure(&cluster, "db verify unit-1").await;
-    assert!(error.contains("\"public.entries\" does not exist"), "{error}");
-    db(&cluster, &format!("restore unit-1 --to {before} --name before")).await;
-    assert_eq!(query(&cluster, "unit-1 --copy before", "SELECT count(*) FROM entries").await, entries);
+    assert!(
+        error.contains("\"public.entries\" does not exist"),
+        "{error}"
+    );
+    db(
+        &cluster,
+        &format!("restore unit-1 --to {before} --name before"),
+    )
+    .await;
+    assert_eq!(
+        query(
+            &cluster,
+            "unit-1 --copy before",
+            "SELECT count(*) FROM entries"
+        )
+        .await,
+        entries
+    );
 
     let result = &activate(&cluster, "unit-1", "before").await["status"]["result"];
     let messages = json!([{"kind": "received", "id": "lost-message"}]);
@@ -77,20 +131,32 @@ async fn recovers_dropped_table_across_move_and_failover() {
         json!({"counts": {"request": 0, "sent": 0, "received": 1}, "messages": messages})
     );
     let replaced = format!("unit-1 --copy replaced-{}", result["epoch"]);
-    assert_eq!(query(&cluster, &replaced, "SELECT to_regclass('entries') IS NULL").await, "t");
+    assert_eq!(
+        query(&cluster, &replaced, "SELECT to_regclass('entries') IS NULL").await,
+        "t"
+    );
     cluster.wait_healthy().await.unwrap();
     let load = cluster.load(RATE, Mix::default(), 4).await.unwrap();
     until_acknowledged(&load, 20).await;
     load.stop().await.unwrap();
     assert_clean(&cluster.verify().await.unwrap(), 40);
-    assert!(cluster.dujiang(&["audit", "list"]).await.unwrap().contains("databases.maintain"));
+    assert!(
+        cluster
+            .dujiang(&["audit", "list"])
+            .await
+            .unwrap()
+            .contains("databases.maintain")
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: several backups and restores"]
 async fn reports_damage_outage_and_gap() {
     let cluster = cluster().await;
-    let (repository, away) = (cluster.data().join("backups"), cluster.data().join("unmounted"));
+    let (repository, away) = (
+        cluster.data().join("backups"),
+        cluster.data().join("unmounted"),
+    );
     db(&cluster, "backup unit-1").await;
     db(&cluster, "verify unit-1").await;
     for (prefix, expected) in [("1", "pgbackrest"), ("0000", "damaged or missing")] {
@@ -107,40 +173,81 @@ async fn reports_damage_outage_and_gap() {
     assert!(find_files(&cluster.data().join("dc"), "copy.json").is_empty());
 
     fs::rename(&repository, &away).unwrap();
-    assert!(failure(&cluster, "db backup unit-1").await.contains("cannot open the repository"));
-    assert!(db(&cluster, "list").await.contains("unit-1: cannot archive WAL"));
+    assert!(
+        failure(&cluster, "db backup unit-1")
+            .await
+            .contains("cannot open the repository")
+    );
+    assert!(
+        db(&cluster, "list")
+            .await
+            .contains("unit-1: cannot archive WAL")
+    );
     let error = failure(&cluster, "db backup --all").await;
     assert!(error.contains("wave 1 of 2 failed for unit-1"), "{error}");
-    cluster.dujiang(&["move", "unit-1", "--to", "chengdu-2"]).await.unwrap();
+    cluster
+        .dujiang(&["move", "unit-1", "--to", "chengdu-2"])
+        .await
+        .unwrap();
     cluster.wait_healthy().await.unwrap();
 
     let (primary, mut segments) = (superuser(&cluster, 1).await, Vec::<String>::new());
     for _ in 0..4 {
-        primary.batch_execute("UPDATE dujiang.probe SET written_at = now(); CHECKPOINT").await.unwrap();
-        segments
-            .push(primary.query_one("SELECT pg_walfile_name(pg_switch_wal())", &[]).await.unwrap().get(0));
+        primary
+            .batch_execute("UPDATE dujiang.probe SET written_at = now(); CHECKPOINT")
+            .await
+            .unwrap();
+        segments.push(
+            primary
+                .query_one("SELECT pg_walfile_name(pg_switch_wal())", &[])
+                .await
+                .unwrap()
+                .get(0),
+        );
     }
     let in_gap = Timestamp::now();
-    fs::remove_file(cluster.data().join("dc/chengdu-2/units/unit-1/pgdata/pg_wal").join(&segments[1]))
-        .unwrap();
+    fs::remove_file(
+        cluster
+            .data()
+            .join("dc/chengdu-2/units/unit-1/pgdata/pg_wal")
+            .join(&segments[1]),
+    )
+    .unwrap();
     fs::rename(&away, &repository).unwrap();
     assert!(
-        failure(&cluster, &format!("db restore unit-1 --to {in_gap}")).await.contains("cannot be reached")
+        failure(&cluster, &format!("db restore unit-1 --to {in_gap}"))
+            .await
+            .contains("cannot be reached")
     );
-    assert_eq!(json_of(&cluster, "db backup unit-1").await["status"]["result"]["type"], "full");
+    assert_eq!(
+        json_of(&cluster, "db backup unit-1").await["status"]["result"]["type"],
+        "full"
+    );
     db(&cluster, "verify unit-1").await;
 }
 
 /// Starts `SeaweedFS`, and returns it with a repository in it.
 async fn start_s3(dir: &Path) -> (Child, Value) {
     let run = async |script: String| {
-        let status = Command::new("sh").args(["-ec", &script]).current_dir(dir).status().await.unwrap();
+        let status = Command::new("sh")
+            .args(["-ec", &script])
+            .current_dir(dir)
+            .status()
+            .await
+            .unwrap();
         assert!(status.success(), "{script}");
     };
     let identity = json!({"name": "backup", "credentials": [{"accessKey": "key", "secretKey": "secret"}], "actions": ["Admin", "Read", "List", "Write"]});
-    fs::write(dir.join("s3.json"), json!({"identities": [identity]}).to_string()).unwrap();
-    fs::write(dir.join("credentials.json"), json!({"access_key": "key", "secret_key": "secret"}).to_string())
-        .unwrap();
+    fs::write(
+        dir.join("s3.json"),
+        json!({"identities": [identity]}).to_string(),
+    )
+    .unwrap();
+    fs::write(
+        dir.join("credentials.json"),
+        json!({"access_key": "key", "secret_key": "secret"}).to_string(),
+    )
+    .unwrap();
     run("mkdir s3; openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -keyout s3.key -out s3.crt 2>/dev/null".to_owned()).await;
     let port = dujiang_service::ports::free_port();
     let weed = tool("seaweedfs").join("weed");
@@ -163,17 +270,29 @@ async fn start_s3(dir: &Path) -> (Child, Value) {
     .await;
     let s3 = json!({"endpoint": format!("localhost:{port}"), "bucket": "backups", "region": "local",
         "credentials_file": dir.join("credentials.json"), "ca_file": dir.join("s3.crt")});
-    (server, json!({"kind": "BackupRepository", "name": "default", "path": "/dujiang", "s3": s3}))
+    (
+        server,
+        json!({"kind": "BackupRepository", "name": "default", "path": "/dujiang", "s3": s3}),
+    )
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: two platforms and SeaweedFS"]
 async fn rebuilds_platform_from_s3_and_secret() {
     let cluster = Cluster::prepare().unwrap();
-    let (manifest, secret) = (cluster.manifest(), cluster.manifest().with_file_name("kept-secret"));
+    let (manifest, secret) = (
+        cluster.manifest(),
+        cluster.manifest().with_file_name("kept-secret"),
+    );
     let (_s3, repository) = start_s3(manifest.parent().unwrap()).await;
-    fs::write(&manifest, format!("{}\nresources: [{repository}]\n", fs::read_to_string(&manifest).unwrap()))
-        .unwrap();
+    fs::write(
+        &manifest,
+        format!(
+            "{}\nresources: [{repository}]\n",
+            fs::read_to_string(&manifest).unwrap()
+        ),
+    )
+    .unwrap();
     cluster.up().await.unwrap();
     let load = cluster.load(RATE, Mix::default(), 5).await.unwrap();
     until_acknowledged(&load, 60).await;
@@ -183,15 +302,26 @@ async fn rebuilds_platform_from_s3_and_secret() {
     db(&cluster, "backup --all").await;
     let old = json_of(&cluster, "db list").await;
     fs::copy(cluster.data().join("secret"), &secret).unwrap();
-    cluster.dujiang(&["down", "--purge", "--yes"]).await.unwrap();
+    cluster
+        .dujiang(&["down", "--purge", "--yes"])
+        .await
+        .unwrap();
 
     let (manifest, secret) = (manifest.to_str().unwrap(), secret.to_str().unwrap());
-    cluster.dujiang(&["up", "--detach", "-f", manifest, "--secret", secret]).await.unwrap();
+    cluster
+        .dujiang(&["up", "--detach", "-f", manifest, "--secret", secret])
+        .await
+        .unwrap();
     cluster.wait_healthy().await.unwrap();
     for (unit, view) in old.as_object().unwrap() {
-        let series =
-            view["replicas"][view["home"].as_str().unwrap()]["backups"]["series"]["name"].as_str().unwrap();
-        db(&cluster, &format!("restore {unit} --series {series} --name rebuilt")).await;
+        let series = view["replicas"][view["home"].as_str().unwrap()]["backups"]["series"]["name"]
+            .as_str()
+            .unwrap();
+        db(
+            &cluster,
+            &format!("restore {unit} --series {series} --name rebuilt"),
+        )
+        .await;
         activate(&cluster, unit, "rebuilt").await;
     }
     cluster.wait_healthy().await.unwrap();

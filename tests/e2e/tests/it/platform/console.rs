@@ -24,14 +24,27 @@ const RATE: u32 = 6;
 /// Waits until `dujiang trace` shows a sampled cross-unit transfer as one complete trace.
 async fn assert_cross_unit_trace(cluster: &Cluster) {
     let deadline = Instant::now() + TIMEOUT;
-    let search = ["logs", "--search", "\"message credit\"", "-n", "100", "-o", "json"];
+    let search = [
+        "logs",
+        "--search",
+        "\"message credit\"",
+        "-n",
+        "100",
+        "-o",
+        "json",
+    ];
     let mut spans = Value::Null;
     while Instant::now() < deadline {
         for line in cluster.dujiang(&search).await.unwrap().lines() {
             let line: Value = serde_json::from_str(line).unwrap();
             let trace = line["trace"].as_str().unwrap();
-            spans = serde_json::from_str(&cluster.dujiang(&["trace", trace, "-o", "json"]).await.unwrap())
-                .unwrap();
+            spans = serde_json::from_str(
+                &cluster
+                    .dujiang(&["trace", trace, "-o", "json"])
+                    .await
+                    .unwrap(),
+            )
+            .unwrap();
             if is_complete(spans.as_array().unwrap()) {
                 return;
             }
@@ -44,10 +57,18 @@ async fn assert_cross_unit_trace(cluster: &Cluster) {
 
 /// Whether the spans cover a client request and its processing in two units.
 fn is_complete(spans: &[Value]) -> bool {
-    let values = |name: &str| spans.iter().filter_map(|span| span[name].as_str()).collect::<BTreeSet<_>>();
+    let values = |name: &str| {
+        spans
+            .iter()
+            .filter_map(|span| span[name].as_str())
+            .collect::<BTreeSet<_>>()
+    };
     let (ids, units) = (values("id"), values("unit"));
-    let first =
-        spans.iter().filter(|span| !span["parent"].as_str().is_some_and(|parent| ids.contains(parent)));
+    let first = spans.iter().filter(|span| {
+        !span["parent"]
+            .as_str()
+            .is_some_and(|parent| ids.contains(parent))
+    });
     let first: Vec<&Value> = first.collect();
     let expected = [
         "POST /v1/accounts/{account}/transfers",
@@ -97,16 +118,31 @@ async fn browser_walkthrough_in_dark_and_on_phone() {
 /// Visits every page, and checks its layout and accessibility in the comma-separated `views`.
 async fn walk_through(views: &str) {
     let console = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../console");
-    assert!(console.join("dist/index.html").exists(), "the console is not built; run `make test`");
+    assert!(
+        console.join("dist/index.html").exists(),
+        "the console is not built; run `make test`"
+    );
     let cluster = Cluster::prepare().unwrap();
     let manifest = cluster.manifest();
     let original = fs::read_to_string(&manifest).unwrap();
     fs::write(&manifest, format!("approve_moves: true\n{original}")).unwrap();
-    let up = ["up", "--detach", "-o", "json", "-f", &manifest.to_string_lossy()];
+    let up = [
+        "up",
+        "--detach",
+        "-o",
+        "json",
+        "-f",
+        &manifest.to_string_lossy(),
+    ];
     let summary: Value = serde_json::from_str(&cluster.dujiang(&up).await.unwrap()).unwrap();
     let text = |value: &Value| value.as_str().unwrap().to_owned();
     let first = &summary["first_user"];
-    let login = [&summary["console"][0], &first["name"], &first["one_time_password"]].map(text);
+    let login = [
+        &summary["console"][0],
+        &first["name"],
+        &first["one_time_password"],
+    ]
+    .map(text);
     let gateway = text(&summary["gateways"][0][1]);
     cluster.wait_healthy().await.unwrap();
     let mut load = Some(cluster.load(RATE, Mix::default(), 1).await.unwrap());
@@ -114,25 +150,47 @@ async fn walk_through(views: &str) {
     // Screenshots go to the target directory for manual review.
     let screenshots = Path::new(env!("CARGO_TARGET_TMPDIR")).join("../console");
     let mut walk = Command::new("node");
-    walk.arg("browser/platform.mjs").args(&login).arg(&screenshots).arg(&gateway).current_dir(&console);
+    walk.arg("browser/platform.mjs")
+        .args(&login)
+        .arg(&screenshots)
+        .arg(&gateway)
+        .current_dir(&console);
     walk.env("NODE_EXTRA_CA_CERTS", dujiang_pki::ca_file(cluster.data()));
     walk.env("CONSOLE_VIEWS", views);
-    walk.env("BANK_TOKEN", cluster.environment().unwrap().credentials.token());
-    let mut walk = walk.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+    walk.env(
+        "BANK_TOKEN",
+        cluster.environment().unwrap().credentials.token(),
+    );
+    let mut walk = walk
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .unwrap();
     let mut responses = walk.stdin.take().unwrap();
     let mut request = BufReader::new(walk.stdout.take().unwrap()).lines();
     while let Some(line) = request.next_line().await.unwrap() {
         perform(&line, &cluster, &mut load).await;
         responses.write_all(b"done\n").await.unwrap();
     }
-    assert!(walk.wait().await.unwrap().success(), "see {}", screenshots.display());
+    assert!(
+        walk.wait().await.unwrap().success(),
+        "see {}",
+        screenshots.display()
+    );
 
     assert_cross_unit_trace(&cluster).await;
     // The CLI reports the same balanced ledger as the console, with nothing in transit.
-    let report = cluster.dujiang(&["report", "bank", "trial-balance", "-o", "json"]).await.unwrap();
+    let report = cluster
+        .dujiang(&["report", "bank", "trial-balance", "-o", "json"])
+        .await
+        .unwrap();
     let report: Value = serde_json::from_str(&report).unwrap();
     assert_eq!(report["status"], "ok", "{report:#}");
-    assert_eq!(report["notes"][0]["en"], "In transit between units: 0.00 CNY");
+    assert_eq!(
+        report["notes"][0]["en"],
+        "In transit between units: 0.00 CNY"
+    );
     let total = &report["tables"][0]["footer"][0];
     assert!(
         total[2].is_string() && total[2] != "0.00" && total[2] == total[3],

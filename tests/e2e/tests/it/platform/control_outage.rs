@@ -26,7 +26,11 @@ const PAYMENTS: usize = 50;
 /// Home and epoch of each unit.
 fn homes(status: &Status) -> BTreeMap<UnitId, (DcId, Epoch)> {
     let home = |unit: &Unit| (unit.status.home.clone(), unit.status.epoch);
-    status.units.iter().map(|(name, view)| (name.clone(), home(&view.unit))).collect()
+    status
+        .units
+        .iter()
+        .map(|(name, view)| (name.clone(), home(&view.unit)))
+        .collect()
 }
 
 /// Counts acknowledged payments first sent after `since_us`, by unit.
@@ -37,7 +41,11 @@ fn paid_since(cluster: &Cluster, load: &Load<Request>, since_us: u64) -> BTreeMa
         Line::Sent(sent) if sent.key.starts_with(load.run()) && sent.write => {
             first_sent_us.entry(sent.key).or_insert(sent.at_us);
         }
-        Line::Ended(ended) if first_sent_us.get(&ended.key).is_some_and(|at_us| *at_us >= since_us) => {
+        Line::Ended(ended)
+            if first_sent_us
+                .get(&ended.key)
+                .is_some_and(|at_us| *at_us >= since_us) =>
+        {
             if let Outcome::Acknowledged(_) = ended.outcome {
                 *paid.entry(ended.unit).or_default() += 1;
             }
@@ -57,7 +65,10 @@ async fn paid_beyond_leases(cluster: &Cluster, load: &Load<Request>, units: usiz
         if paid.len() == units && paid.values().all(|count| *count >= PAYMENTS) {
             return;
         }
-        assert!(Instant::now() < deadline, "only {paid:?} were paid beyond the leases");
+        assert!(
+            Instant::now() < deadline,
+            "only {paid:?} were paid beyond the leases"
+        );
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
@@ -71,7 +82,10 @@ async fn payments_continue_while_control_plane_is_frozen() {
     let frozen = Freeze::inject(cluster.processes(&Kind::Control, None).unwrap()).unwrap();
     paid_beyond_leases(&cluster, &load, before.len()).await;
     let status = cluster.control().unwrap().status().await;
-    assert!(status.is_err(), "the control plane is not frozen: {status:?}");
+    assert!(
+        status.is_err(),
+        "the control plane is not frozen: {status:?}"
+    );
     drop(frozen);
     let after = cluster.wait_healthy().await.unwrap();
     // Give the resumed control plane time to react to its stale observations.
@@ -79,6 +93,10 @@ async fn payments_continue_while_control_plane_is_frozen() {
     assert_eq!(homes(&after), before);
     assert_eq!(homes(&cluster.wait_healthy().await.unwrap()), before);
     let summary = load.stop().await.unwrap();
-    assert_eq!((summary.total.failed_requests, summary.total.unknown), (0, 0), "{summary:#?}");
+    assert_eq!(
+        (summary.total.failed_requests, summary.total.unknown),
+        (0, 0),
+        "{summary:#?}"
+    );
     assert_clean(&cluster.verify().await.unwrap(), 200);
 }

@@ -32,17 +32,29 @@ const PAYMENTS: u64 = 40;
 /// Resolves the bank's name at a data center. Returns the address and its TTL.
 async fn resolve(cluster: &Cluster, from: u8, server: u8) -> Option<(IpAddr, Duration)> {
     let mut query = Message::new(1, MessageType::Query, OpCode::Query);
-    query.add_query(Query::query(Name::from_str("www.bank.example.").unwrap(), RecordType::A));
-    let [from, server]: [IpAddr; 2] = [from, server].map(|number| cluster.host(number).parse().unwrap());
+    query.add_query(Query::query(
+        Name::from_str("www.bank.example.").unwrap(),
+        RecordType::A,
+    ));
+    let [from, server]: [IpAddr; 2] =
+        [from, server].map(|number| cluster.host(number).parse().unwrap());
     let socket = UdpSocket::bind((from, 0)).await.unwrap();
     socket.connect(SocketAddr::new(server, PORT)).await.unwrap();
     socket.send(&query.to_vec().unwrap()).await.ok()?;
     let mut buffer = [0; 1_500];
-    let length = timeout(Duration::from_secs(1), socket.recv(&mut buffer)).await.ok()?.ok()?;
+    let length = timeout(Duration::from_secs(1), socket.recv(&mut buffer))
+        .await
+        .ok()?
+        .ok()?;
     let response = Message::from_vec(&buffer[..length]).unwrap();
     let record = response.answers.first()?;
-    let RData::A(address) = &record.data else { return None };
-    Some((IpAddr::V4(address.0), Duration::from_secs(record.ttl.into())))
+    let RData::A(address) = &record.data else {
+        return None;
+    };
+    Some((
+        IpAddr::V4(address.0),
+        Duration::from_secs(record.ttl.into()),
+    ))
 }
 
 /// Points the load at the resolved gateways and resolves again whenever the TTL expires.
@@ -53,8 +65,12 @@ async fn follow_dns(cluster: &Cluster, load: &Load<Request>) {
         let (mut resolved, mut min_ttl) = (Vec::new(), Duration::MAX);
         for server in (0..3).cycle() {
             // On a timeout, try the next server.
-            let Some((address, ttl)) = resolve(cluster, OUTSIDE, server).await else { continue };
-            let there = gateways.iter().find(|gateway| gateway.url.contains(&format!("//{address}:")));
+            let Some((address, ttl)) = resolve(cluster, OUTSIDE, server).await else {
+                continue;
+            };
+            let there = gateways
+                .iter()
+                .find(|gateway| gateway.url.contains(&format!("//{address}:")));
             resolved.push(there.unwrap().clone());
             min_ttl = min_ttl.min(ttl);
             if resolved.len() == RESOLVERS {
@@ -68,31 +84,51 @@ async fn follow_dns(cluster: &Cluster, load: &Load<Request>) {
 
 /// Waits until a DNS server advertises exactly the expected data centers.
 async fn wait_for_addresses(cluster: &Cluster, server: u8, expected: &[u8]) {
-    let expected: BTreeSet<IpAddr> = expected.iter().map(|n| cluster.host(*n).parse().unwrap()).collect();
+    let expected: BTreeSet<IpAddr> = expected
+        .iter()
+        .map(|n| cluster.host(*n).parse().unwrap())
+        .collect();
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let mut addresses = BTreeSet::new();
         for _ in 0..RESPONSES {
-            addresses.extend(resolve(cluster, server, server).await.map(|(address, _)| address));
+            addresses.extend(
+                resolve(cluster, server, server)
+                    .await
+                    .map(|(address, _)| address),
+            );
         }
         if addresses == expected {
             return;
         }
-        assert!(Instant::now() < deadline, "server {server} advertises {addresses:?}, expected {expected:?}");
+        assert!(
+            Instant::now() < deadline,
+            "server {server} advertises {addresses:?}, expected {expected:?}"
+        );
     }
 }
 
 /// Drains all data centers but the last, then undrains them. Returns an interval in which no cached record
 /// points to the first.
 async fn drain(cluster: &Cluster, load: &Load<Request>) -> (u64, u64) {
-    cluster.dujiang(&["datacenter", "drain", dc(0).as_str()]).await.unwrap();
+    cluster
+        .dujiang(&["datacenter", "drain", dc(0).as_str()])
+        .await
+        .unwrap();
     for server in 0..3 {
         wait_for_addresses(cluster, server, &[1, 2]).await;
     }
     // The command waits for one more TTL.
-    cluster.dujiang(&["datacenter", "drain", dc(1).as_str()]).await.unwrap();
+    cluster
+        .dujiang(&["datacenter", "drain", dc(1).as_str()])
+        .await
+        .unwrap();
     let (from_us, paid) = (now_us(), load.progress().acknowledged);
-    let rejected = cluster.dujiang(&["datacenter", "drain", dc(2).as_str()]).await.unwrap_err().to_string();
+    let rejected = cluster
+        .dujiang(&["datacenter", "drain", dc(2).as_str()])
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(rejected.contains("the last data center"), "{rejected}");
     let deadline = Instant::now() + TIMEOUT;
     while load.progress().acknowledged < paid + PAYMENTS {
@@ -101,7 +137,10 @@ async fn drain(cluster: &Cluster, load: &Load<Request>) -> (u64, u64) {
     }
     let until_us = now_us();
     for server in 0..2 {
-        cluster.dujiang(&["datacenter", "undrain", dc(server).as_str()]).await.unwrap();
+        cluster
+            .dujiang(&["datacenter", "undrain", dc(server).as_str()])
+            .await
+            .unwrap();
     }
     wait_for_addresses(cluster, 2, &[0, 1, 2]).await;
     (from_us, until_us)
@@ -135,10 +174,16 @@ async fn steers_away_from_drained_and_lost_data_centers() {
     };
     let summary = load.stop().await.unwrap();
     // A DNS client knows only one gateway, so a refused connection is a failure too.
-    let failed = (summary.total.failed_requests, summary.total.skipped_gateways);
+    let failed = (
+        summary.total.failed_requests,
+        summary.total.skipped_gateways,
+    );
     assert_eq!(failed, (0, 0), "{:#?}", summary.total);
     let used = gateways_used(&cluster, drained);
-    assert!(used.contains(&dc(2)) && !used.contains(&dc(0)), "clients used {used:?}");
+    assert!(
+        used.contains(&dc(2)) && !used.contains(&dc(0)),
+        "clients used {used:?}"
+    );
 
     // Lose a data center and query the remaining servers.
     let marker = cluster.data().join("run/power-off").join(DATA_CENTERS[0]);

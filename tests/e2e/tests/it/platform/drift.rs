@@ -27,16 +27,29 @@ async fn reports_sync_override_without_losing_payments() {
     let load = cluster.load(RATE, Mix::default(), 48).await.unwrap();
     let admin = superuser(&cluster, 0).await;
     let disable_sync = async || {
-        admin.batch_execute("ALTER SYSTEM SET synchronous_standby_names = ''").await.unwrap();
-        admin.batch_execute("SELECT pg_reload_conf()").await.unwrap();
+        admin
+            .batch_execute("ALTER SYSTEM SET synchronous_standby_names = ''")
+            .await
+            .unwrap();
+        admin
+            .batch_execute("SELECT pg_reload_conf()")
+            .await
+            .unwrap();
     };
     let mut receivers = Vec::new();
     for number in [1, 2] {
-        let row =
-            superuser(&cluster, number).await.query_one("SELECT pid FROM pg_stat_wal_receiver", &[]).await;
+        let row = superuser(&cluster, number)
+            .await
+            .query_one("SELECT pid FROM pg_stat_wal_receiver", &[])
+            .await;
         receivers.push(Pid::from_raw(row.unwrap().get(0)));
     }
-    let signal_receivers = |signal: Signal| receivers.iter().try_for_each(|pid| kill(*pid, signal)).unwrap();
+    let signal_receivers = |signal: Signal| {
+        receivers
+            .iter()
+            .try_for_each(|pid| kill(*pid, signal))
+            .unwrap()
+    };
 
     // With healthy standbys the override is reverted and nothing remains unknown.
     disable_sync().await;
@@ -47,24 +60,52 @@ async fn reports_sync_override_without_losing_payments() {
         "synchronous_standby_names",
     )
     .await;
-    wait_for_output(&cluster, &["unit", "losses", "unit-1"], "no data loss in unit-1").await;
-    let epoch = cluster.wait_healthy().await.unwrap().units[&unit(1)].unit.status.epoch;
+    wait_for_output(
+        &cluster,
+        &["unit", "losses", "unit-1"],
+        "no data loss in unit-1",
+    )
+    .await;
+    let epoch = cluster.wait_healthy().await.unwrap().units[&unit(1)]
+        .unit
+        .status
+        .epoch;
 
     signal_receivers(Signal::SIGSTOP);
     // WAL in a socket buffer would still reach a standby later.
-    admin.batch_execute("SELECT pg_terminate_backend(pid) FROM pg_stat_replication").await.unwrap();
+    admin
+        .batch_execute("SELECT pg_terminate_backend(pid) FROM pg_stat_replication")
+        .await
+        .unwrap();
     disable_sync().await;
-    wait_for_output(&cluster, &["status"], "durability of unit-1 is unknown: commits in").await;
+    wait_for_output(
+        &cluster,
+        &["status"],
+        "durability of unit-1 is unknown: commits in",
+    )
+    .await;
     let postmaster = cluster.postmaster(&dc(0), &unit(1)).unwrap().unwrap();
-    let data = cluster.data().join(format!("dc/{}/units/unit-1/pgdata", dc(0)));
+    let data = cluster
+        .data()
+        .join(format!("dc/{}/units/unit-1/pgdata", dc(0)));
     std::fs::rename(data, cluster.data().join("lost")).unwrap();
     postmaster.kill().unwrap();
     signal_receivers(Signal::SIGCONT);
 
     let failover = format!("failover-unit-1-{}", epoch.next());
-    wait_for_output(&cluster, &["evidence", "show", &failover], "safety check nothing-lost unknown").await;
+    wait_for_output(
+        &cluster,
+        &["evidence", "show", &failover],
+        "safety check nothing-lost unknown",
+    )
+    .await;
     cluster.wait_healthy().await.unwrap();
-    let losses = wait_for_output(&cluster, &["unit", "losses", "unit-1"], "unknown: commits in").await;
+    let losses = wait_for_output(
+        &cluster,
+        &["unit", "losses", "unit-1"],
+        "unknown: commits in",
+    )
+    .await;
     assert!(!losses.contains("no data loss"), "{losses}");
     let status = wait_for_output(&cluster, &["status"], "data loss in unit-1 is unknown").await;
     assert_eq!(status.matches("configuration drift").count(), 1, "{status}");

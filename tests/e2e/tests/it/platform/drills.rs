@@ -15,8 +15,16 @@ const FAULT_DURATION: Duration = Duration::from_secs(8);
 
 #[track_caller]
 fn assert_loaded(report: &dujiang_drill::Report) {
-    assert!(report.load.total.acknowledged > 100, "{:#?}", report.load.total);
-    assert!(measured(report, "entries audited") > 200, "{:?}", report.verification);
+    assert!(
+        report.load.total.acknowledged > 100,
+        "{:#?}",
+        report.load.total
+    );
+    assert!(
+        measured(report, "entries audited") > 200,
+        "{:?}",
+        report.verification
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -25,10 +33,17 @@ async fn primary_crash_and_dc_loss_lose_nothing() {
     let report = drill(&cluster, Scenario::PrimaryCrash(unit(3)), 1, FAULT_DURATION).await;
     assert_loaded(&report);
     for (name, outage) in &report.units {
-        assert!(outage.affected || outage.failed_otherwise == 0, "{name}: {outage:?}");
+        assert!(
+            outage.affected || outage.failed_otherwise == 0,
+            "{name}: {outage:?}"
+        );
     }
     // On the first day interest is settled.
-    assert!(measured(&report, "interest paid") > 0, "{:?}", report.verification);
+    assert!(
+        measured(&report, "interest paid") > 0,
+        "{:?}",
+        report.verification
+    );
 
     let report = drill(&cluster, Scenario::DcLoss(dc(0)), 2, FAULT_DURATION).await;
     assert_loaded(&report);
@@ -37,9 +52,16 @@ async fn primary_crash_and_dc_loss_lose_nothing() {
     for (name, outage) in &report.units {
         assert_eq!(outage.affected, outage.home_before == Some(dc(0)), "{name}");
         assert_ne!(outage.home_after, Some(dc(0)), "{name}");
-        assert!(outage.acknowledged > 0, "{name} was not served while {} was off", dc(0));
+        assert!(
+            outage.acknowledged > 0,
+            "{name} was not served while {} was off",
+            dc(0)
+        );
         // Other units lose only the requests that were in flight in that data center.
-        assert!(outage.affected || outage.failed_otherwise == 0, "{name}: {outage:?}");
+        assert!(
+            outage.affected || outage.failed_otherwise == 0,
+            "{name}: {outage:?}"
+        );
     }
     assert_clean(&cluster.verify().await.unwrap(), 200);
 }
@@ -67,15 +89,25 @@ async fn former_primary_preserves_diverged_wal() {
     let moved = control.wait_for(TIMEOUT, |status| {
         let record = &status.units[&unit].unit.status;
         let stays = record.home == home;
-        stays.then(|| "no failover yet".to_owned()).or_else(|| Goal::Serving.unmet(status))
+        stays
+            .then(|| "no failover yet".to_owned())
+            .or_else(|| Goal::Serving.unmet(status))
     });
     moved.await.unwrap();
     cluster.set_power(&home, true).unwrap();
     cluster.wait_healthy().await.unwrap();
     load.stop().await.unwrap();
     assert_clean(&cluster.verify().await.unwrap(), 50);
-    let diverged =
-        cluster.data().join("dc").join(home.as_str()).join("units").join(unit.as_str()).join("diverged-wal");
-    let diverged: Vec<_> = std::fs::read_dir(&diverged).unwrap().map(|entry| entry.unwrap().path()).collect();
+    let diverged = cluster
+        .data()
+        .join("dc")
+        .join(home.as_str())
+        .join("units")
+        .join(unit.as_str())
+        .join("diverged-wal");
+    let diverged: Vec<_> = std::fs::read_dir(&diverged)
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .collect();
     assert!(!diverged.is_empty(), "the diverged WAL was not preserved");
 }

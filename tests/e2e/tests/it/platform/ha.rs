@@ -45,14 +45,21 @@ async fn colocate_leaders(cluster: &Cluster) -> DcId {
         if transfer.is_ok() && leader(cluster).await == leader_dc {
             return leader_dc;
         }
-        assert!(Instant::now() < deadline, "cannot colocate the leaders: {transfer:?}");
+        assert!(
+            Instant::now() < deadline,
+            "cannot colocate the leaders: {transfer:?}"
+        );
     }
 }
 
 async fn homes(cluster: &Cluster) -> BTreeMap<UnitId, (DcId, Epoch)> {
     let status = cluster.wait_healthy().await.unwrap();
     let home = |unit: &dujiang_api::unit::Unit| (unit.status.home.clone(), unit.status.epoch);
-    status.units.iter().map(|(name, view)| (name.clone(), home(&view.unit))).collect()
+    status
+        .units
+        .iter()
+        .map(|(name, view)| (name.clone(), home(&view.unit)))
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -60,12 +67,28 @@ async fn homes(cluster: &Cluster) -> BTreeMap<UnitId, (DcId, Epoch)> {
 async fn survives_loss_of_both_leaders() {
     let cluster = Cluster::start_ha().await.unwrap();
     let lost = colocate_leaders(&cluster).await;
-    let report = drill(&cluster, Scenario::DcLoss(lost.clone()), 7, Duration::from_secs(12)).await;
-    assert!(measured(&report, "interest paid") > 0, "{:?}", report.verification);
+    let report = drill(
+        &cluster,
+        Scenario::DcLoss(lost.clone()),
+        7,
+        Duration::from_secs(12),
+    )
+    .await;
+    assert!(
+        measured(&report, "interest paid") > 0,
+        "{:?}",
+        report.verification
+    );
     for (name, outage) in &report.units {
         assert_ne!(outage.home_after, Some(lost.clone()), "{name}");
-        assert!(outage.acknowledged > 0, "{name} was not served while {lost} was off");
-        assert!(outage.affected || outage.failed_otherwise == 0, "{name}: {outage:?}");
+        assert!(
+            outage.acknowledged > 0,
+            "{name} was not served while {lost} was off"
+        );
+        assert!(
+            outage.affected || outage.failed_otherwise == 0,
+            "{name}: {outage:?}"
+        );
     }
     let leader_dc = leader(&cluster).await;
     assert!(DATA_CENTERS.contains(&leader_dc.as_str()), "{leader_dc}");
@@ -76,7 +99,11 @@ async fn pay_beyond_leases(load: &Load<Request>) {
     let (acknowledged, since) = (load.progress().acknowledged, Instant::now());
     let done = || load.progress().acknowledged - acknowledged;
     while done() < OUTAGE_PAYMENTS || since.elapsed() < LEASE_EXPIRY {
-        assert!(since.elapsed() < TIMEOUT, "payments stalled after {}", done());
+        assert!(
+            since.elapsed() < TIMEOUT,
+            "payments stalled after {}",
+            done()
+        );
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
@@ -87,8 +114,10 @@ async fn total_control_outage_causes_no_failover() {
     let cluster = Cluster::start_ha().await.unwrap();
     let before = homes(&cluster).await;
     let load = cluster.load(RATE, Mix::PAYMENTS, 8).await.unwrap();
-    let frozen: Vec<Process> =
-        [Kind::Control, Kind::Etcd].iter().flat_map(|kind| cluster.processes(kind, None).unwrap()).collect();
+    let frozen: Vec<Process> = [Kind::Control, Kind::Etcd]
+        .iter()
+        .flat_map(|kind| cluster.processes(kind, None).unwrap())
+        .collect();
     assert_eq!(frozen.len(), 2 * DATA_CENTERS.len());
     // Freeze them, because killed processes are restarted immediately.
     for process in &frozen {
@@ -97,7 +126,12 @@ async fn total_control_outage_causes_no_failover() {
     pay_beyond_leases(&load).await;
     // A restarted agent has to keep its leases alive without the control plane.
     for dc in DATA_CENTERS.map(|dc| DcId::new(dc).unwrap()) {
-        cluster.processes(&Kind::Agent, Some(&dc)).unwrap().remove(0).kill().unwrap();
+        cluster
+            .processes(&Kind::Agent, Some(&dc))
+            .unwrap()
+            .remove(0)
+            .kill()
+            .unwrap();
         pay_beyond_leases(&load).await;
     }
     // Resume in reverse order.
@@ -123,7 +157,10 @@ async fn total_control_outage_causes_no_failover() {
     cluster.down().await.unwrap();
     cluster.up().await.unwrap();
     leader(&cluster).await;
-    assert_eq!(cluster.processes(&Kind::Etcd, None).unwrap().len(), DATA_CENTERS.len());
+    assert_eq!(
+        cluster.processes(&Kind::Etcd, None).unwrap().len(),
+        DATA_CENTERS.len()
+    );
 }
 
 /// When the leader or its etcd member freezes or crashes, a leader is elected and no unit is affected.
@@ -140,7 +177,10 @@ async fn survives_single_control_plane_failures() {
         (Kind::Etcd, Signal::SIGKILL),
     ] {
         let leader_dc = leader(&cluster).await;
-        let process = cluster.processes(&kind, Some(&leader_dc)).unwrap().remove(0);
+        let process = cluster
+            .processes(&kind, Some(&leader_dc))
+            .unwrap()
+            .remove(0);
         process.signal(signal).unwrap();
         let deadline = Instant::now() + TIMEOUT;
         // A killed leader may restart and win the election again.
@@ -152,13 +192,21 @@ async fn survives_single_control_plane_failures() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         process.signal(Signal::SIGCONT).unwrap();
-        assert_eq!(homes(&cluster).await, before, "after {signal} of {kind:?} in {leader_dc}");
+        assert_eq!(
+            homes(&cluster).await,
+            before,
+            "after {signal} of {kind:?} in {leader_dc}"
+        );
     }
     // If the CLI's first server accepts connections but hangs, the CLI tries the next.
     let deadline = Instant::now() + TIMEOUT;
     let first = loop {
         // It may still be restarting.
-        if let Some(first) = cluster.processes(&Kind::Control, Some(&dc(0))).unwrap().pop() {
+        if let Some(first) = cluster
+            .processes(&Kind::Control, Some(&dc(0)))
+            .unwrap()
+            .pop()
+        {
             break first;
         }
         assert!(Instant::now() < deadline, "no control server in {}", dc(0));
@@ -166,7 +214,10 @@ async fn survives_single_control_plane_failures() {
     };
     first.signal(Signal::SIGSTOP).unwrap();
     let output = cluster.dujiang(&["status"]).await.unwrap();
-    assert!(first.is_alive() && before.keys().all(|unit| output.contains(unit.as_str())), "{output}");
+    assert!(
+        first.is_alive() && before.keys().all(|unit| output.contains(unit.as_str())),
+        "{output}"
+    );
     first.signal(Signal::SIGCONT).unwrap();
     assert_eq!(homes(&cluster).await, before, "after {} was frozen", dc(0));
     let summary = load.stop().await.unwrap();

@@ -39,23 +39,44 @@ struct Installation {
 
 /// The address of a host such as `chengdu-2b`.
 fn address(cluster: &Cluster, host: &str) -> String {
-    let number = DATA_CENTERS.iter().position(|dc| host.starts_with(dc)).unwrap();
+    let number = DATA_CENTERS
+        .iter()
+        .position(|dc| host.starts_with(dc))
+        .unwrap();
     let last = if host.ends_with('a') { "11" } else { "21" };
-    format!("{}{last}", cluster.host(number.try_into().unwrap()).strip_suffix('1').unwrap())
+    format!(
+        "{}{last}",
+        cluster
+            .host(number.try_into().unwrap())
+            .strip_suffix('1')
+            .unwrap()
+    )
 }
 
 /// Runs `init` or `join`, and starts the agent when systemd would.
 async fn install(machine: &Cluster, args: &[&str]) -> Child {
     let start_agent = async {
-        let is_complete =
-            |config: Value| config["spec"]["control"] != true || !config["initial_members"].is_null();
-        let read = || serde_json::from_slice(&std::fs::read(machine.data().join("host.json")).ok()?).ok();
-        wait_until("the host is configured", async || read().is_some_and(is_complete)).await;
+        let is_complete = |config: Value| {
+            config["spec"]["control"] != true || !config["initial_members"].is_null()
+        };
+        let read =
+            || serde_json::from_slice(&std::fs::read(machine.data().join("host.json")).ok()?).ok();
+        wait_until("the host is configured", async || {
+            read().is_some_and(is_complete)
+        })
+        .await;
         let log = std::fs::File::create(machine.data().with_file_name("agent.log")).unwrap();
-        Ok(machine.command(&["agent"]).env("DUJIANG_DATA", machine.data()).stderr(log).spawn().unwrap())
+        Ok(machine
+            .command(&["agent"])
+            .env("DUJIANG_DATA", machine.data())
+            .stderr(log)
+            .spawn()
+            .unwrap())
     };
     let args = [args, &["--no-start"]].concat();
-    tokio::try_join!(machine.dujiang(&args), start_agent).unwrap().1
+    tokio::try_join!(machine.dujiang(&args), start_agent)
+        .unwrap()
+        .1
 }
 
 async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
@@ -71,8 +92,10 @@ impl Installation {
         let first = Cluster::prepare().unwrap().with_fast_failover().unwrap();
         let mut manifest: Value =
             serde_saphyr::from_str(&std::fs::read_to_string(first.manifest()).unwrap()).unwrap();
-        let names: Vec<String> =
-            DATA_CENTERS.iter().flat_map(|dc| [format!("{dc}a"), format!("{dc}b")]).collect();
+        let names: Vec<String> = DATA_CENTERS
+            .iter()
+            .flat_map(|dc| [format!("{dc}a"), format!("{dc}b")])
+            .collect();
         let host = |name: &String| json!({"name": name, "dc": name[..name.len() - 1], "address": address(&first, name), "control": name.ends_with('a')});
         manifest["hosts"] = names.iter().map(host).collect();
         manifest["control"] = json!({"store": "etcd"});
@@ -83,9 +106,22 @@ impl Installation {
         manifest["units"] = json!([unit("unit-1", "0-8191"), unit("unit-2", "8192-16383")]);
         std::fs::write(first.manifest(), manifest.to_string()).unwrap();
 
-        let agent =
-            install(&first, &["init", "-f", first.manifest().to_str().unwrap(), "--host", FIRST]).await;
-        let mut installation = Self { first, _first_agent: agent, others: BTreeMap::new() };
+        let agent = install(
+            &first,
+            &[
+                "init",
+                "-f",
+                first.manifest().to_str().unwrap(),
+                "--host",
+                FIRST,
+            ],
+        )
+        .await;
+        let mut installation = Self {
+            first,
+            _first_agent: agent,
+            others: BTreeMap::new(),
+        };
         for name in names.iter().filter(|name| *name != FIRST) {
             installation.join(name).await;
         }
@@ -95,8 +131,13 @@ impl Installation {
     async fn join(&mut self, host: &str) {
         let dir = self.first.another_machine().unwrap();
         let token = dir.data().with_file_name("token").display().to_string();
-        self.run(&["token", "create", "--host", host, "--out", &token]).await;
-        let agent = install(&dir, &["join", &token, "--control", &self.control_urls().join(",")]).await;
+        self.run(&["token", "create", "--host", host, "--out", &token])
+            .await;
+        let agent = install(
+            &dir,
+            &["join", &token, "--control", &self.control_urls().join(",")],
+        )
+        .await;
         self.others.insert(host.to_owned(), Machine { dir, agent });
     }
 
@@ -115,13 +156,24 @@ impl Installation {
     /// Waits until both units serve with two synchronous standbys, and none has its primary on `except`.
     async fn wait_replicated(&self, except: &str, standbys: usize) -> Status {
         let is_ready = |status: Status| {
-            status.units.values().map(|view| &view.unit.status).all(|unit| {
-                let is_elsewhere = unit.host_in(&unit.home).is_some_and(|host| host.as_str() != except);
-                let set = unit.desired_set().filter(|_| unit.claims.len() == 1 && !unit.phase.holds());
-                is_elsewhere && set.is_some_and(|set| set.members.len() >= standbys)
-            })
+            status
+                .units
+                .values()
+                .map(|view| &view.unit.status)
+                .all(|unit| {
+                    let is_elsewhere = unit
+                        .host_in(&unit.home)
+                        .is_some_and(|host| host.as_str() != except);
+                    let set = unit
+                        .desired_set()
+                        .filter(|_| unit.claims.len() == 1 && !unit.phase.holds());
+                    is_elsewhere && set.is_some_and(|set| set.members.len() >= standbys)
+                })
         };
-        wait_until("the units are replicated", async || self.status().await.is_some_and(is_ready)).await;
+        wait_until("the units are replicated", async || {
+            self.status().await.is_some_and(is_ready)
+        })
+        .await;
         self.status().await.unwrap()
     }
 }
@@ -136,8 +188,16 @@ struct Teller {
 
 impl Teller {
     async fn send(&self, method: Method, path: &str, key: &str, body: &Value) -> Option<Value> {
-        let request = self.http.request(method, format!("{}{path}", self.gateway)).bearer_auth(&self.token);
-        let response = request.header("idempotency-key", key).json(body).send().await.ok()?;
+        let request = self
+            .http
+            .request(method, format!("{}{path}", self.gateway))
+            .bearer_auth(&self.token);
+        let response = request
+            .header("idempotency-key", key)
+            .json(body)
+            .send()
+            .await
+            .ok()?;
         response.error_for_status().ok()?.json().await.ok()
     }
 
@@ -159,10 +219,16 @@ impl Teller {
         let mut accounts = BTreeMap::new();
         for customer in (0..).map(|number| format!("customer-{number}")) {
             let path = format!("/v1/customers/{customer}");
-            self.insist(Method::PUT, &path, &customer, &json!({"name": "Li"})).await;
+            self.insist(Method::PUT, &path, &customer, &json!({"name": "Li"}))
+                .await;
             let key = format!("{customer}-account");
             let (account, _) = self
-                .insist(Method::POST, &format!("{path}/accounts"), &key, &json!({"currency": "CNY"}))
+                .insist(
+                    Method::POST,
+                    &format!("{path}/accounts"),
+                    &key,
+                    &json!({"currency": "CNY"}),
+                )
                 .await;
             let number = account["account"].as_str().unwrap().to_owned();
             accounts.insert(number[..5] < *"08192", number);
@@ -177,9 +243,14 @@ impl Teller {
     async fn deposit(self, account: String, failures: Arc<AtomicU64>, stop: CancellationToken) {
         let (path, mut acknowledged) = (format!("/v1/accounts/{account}"), 0);
         let amount = json!({"amount": {"minor": 1, "currency": "CNY"}});
-        while tokio::time::timeout(2 * POLL_INTERVAL, stop.cancelled()).await.is_err() {
+        while tokio::time::timeout(2 * POLL_INTERVAL, stop.cancelled())
+            .await
+            .is_err()
+        {
             let key = format!("{account}-{acknowledged}");
-            let (_, failed) = self.insist(Method::POST, &format!("{path}/deposits"), &key, &amount).await;
+            let (_, failed) = self
+                .insist(Method::POST, &format!("{path}/deposits"), &key, &amount)
+                .await;
             failures.fetch_add(failed, Ordering::Relaxed);
             acknowledged += 1;
         }
@@ -197,56 +268,151 @@ async fn hosts_join_drain_fail_and_are_replaced() {
     let mut platform = Installation::start().await;
     let status = platform.wait_replicated("", 2).await;
     let host_of = |status: &Status, number| {
-        status.units[&unit(number)].unit.status.host_in(&dc(0)).unwrap().to_string()
+        status.units[&unit(number)]
+            .unit
+            .status
+            .host_in(&dc(0))
+            .unwrap()
+            .to_string()
     };
-    assert_eq!([1, 2].map(|number| host_of(&status, number)), ["chengdu-1a", "chengdu-1b"]);
+    assert_eq!(
+        [1, 2].map(|number| host_of(&status, number)),
+        ["chengdu-1a", "chengdu-1b"]
+    );
 
     // A host without a control server has the passwords of its own replica, and no key.
     let worker = platform.others["chengdu-1b"].dir.data().to_owned();
     assert!(!worker.join("secret").exists() && !worker.join("ca").exists());
     let keys: HostKeys =
-        serde_json::from_slice(&std::fs::read(worker.join("dc/chengdu-1/keyring.json")).unwrap()).unwrap();
+        serde_json::from_slice(&std::fs::read(worker.join("dc/chengdu-1/keyring.json")).unwrap())
+            .unwrap();
     assert_eq!(keys.passwords.into_keys().collect::<Vec<_>>(), [unit(2)]);
 
     let scopes = "customers:write,accounts:open,accounts:read,cash:write";
-    let claims = ["--claim", "principal_type=channel", "--claim", "member=0000"];
+    let claims = [
+        "--claim",
+        "principal_type=channel",
+        "--claim",
+        "member=0000",
+    ];
     let token = platform
-        .run(&[&["app-token", "bank", "--subject", "branch", "--scope", scopes], &claims[..]].concat())
+        .run(
+            &[
+                &[
+                    "app-token",
+                    "bank",
+                    "--subject",
+                    "branch",
+                    "--scope",
+                    scopes,
+                ],
+                &claims[..],
+            ]
+            .concat(),
+        )
         .await;
     let ca = std::fs::read_to_string(platform.first.data().join("ca.pem")).unwrap();
     let teller = Teller {
-        http: anonymous_http_client(&ca).unwrap().timeout(Duration::from_secs(30)).build().unwrap(),
+        http: anonymous_http_client(&ca)
+            .unwrap()
+            .timeout(Duration::from_secs(30))
+            .build()
+            .unwrap(),
         gateway: format!("https://{}:8080", address(&platform.first, FIRST)),
         token: token.trim().to_owned(),
     };
     let (failures, stop) = (Arc::new(AtomicU64::new(0)), CancellationToken::new());
-    let deposit = |account| tokio::spawn(teller.clone().deposit(account, failures.clone(), stop.clone()));
-    let loads: Vec<_> = teller.open_accounts().await.into_iter().map(deposit).collect();
+    let deposit = |account| {
+        tokio::spawn(
+            teller
+                .clone()
+                .deposit(account, failures.clone(), stop.clone()),
+        )
+    };
+    let loads: Vec<_> = teller
+        .open_accounts()
+        .await
+        .into_iter()
+        .map(deposit)
+        .collect();
 
     // Draining and removing the host of a primary fails no request.
-    assert!(platform.first.dujiang(&["host", "remove", "chengdu-1b"]).await.is_err());
+    assert!(
+        platform
+            .first
+            .dujiang(&["host", "remove", "chengdu-1b"])
+            .await
+            .is_err()
+    );
     platform.run(&["host", "drain", "chengdu-1b"]).await;
-    assert_eq!(host_of(&platform.wait_replicated("chengdu-1b", 2).await, 2), "chengdu-1a");
+    assert_eq!(
+        host_of(&platform.wait_replicated("chengdu-1b", 2).await, 2),
+        "chengdu-1a"
+    );
     platform.run(&["host", "remove", "chengdu-1b"]).await;
     let removed = platform.others.get_mut("chengdu-1b").unwrap();
-    assert!(tokio::time::timeout(TIMEOUT, removed.agent.wait()).await.unwrap().unwrap().success());
+    assert!(
+        tokio::time::timeout(TIMEOUT, removed.agent.wait())
+            .await
+            .unwrap()
+            .unwrap()
+            .success()
+    );
     assert_eq!(failures.load(Ordering::Relaxed), 0);
     let revoked = Identity::from_file(&worker.join("dc/chengdu-1/identity/agent.pem")).unwrap();
-    let denied = Client::new(&platform.control_urls(), &revoked).unwrap().get::<Status>("/v1/status").await;
+    let denied = Client::new(&platform.control_urls(), &revoked)
+        .unwrap()
+        .get::<Status>("/v1/status")
+        .await;
     assert_eq!(denied.unwrap_err().status(), Some(403));
 
     // A control host dies with a primary. Another machine takes its replicas, and a third its address and role.
     processes::kill_all(platform.others["chengdu-1a"].dir.data(), None).unwrap();
     platform.wait_replicated("chengdu-1a", 1).await;
     let [worker, control] = ["chengdu-1b", "chengdu-1a"].map(|host| address(&platform.first, host));
-    let reused = ["host", "add", "chengdu-1b", "--dc", "chengdu-1", "--address", &worker];
-    assert!(platform.first.dujiang(&reused).await.unwrap_err().message().contains("revoked"));
-    platform.run(&["host", "add", "chengdu-1c", "--dc", "chengdu-1", "--address", &worker]).await;
+    let reused = [
+        "host",
+        "add",
+        "chengdu-1b",
+        "--dc",
+        "chengdu-1",
+        "--address",
+        &worker,
+    ];
+    assert!(
+        platform
+            .first
+            .dujiang(&reused)
+            .await
+            .unwrap_err()
+            .message()
+            .contains("revoked")
+    );
+    platform
+        .run(&[
+            "host",
+            "add",
+            "chengdu-1c",
+            "--dc",
+            "chengdu-1",
+            "--address",
+            &worker,
+        ])
+        .await;
     platform.join("chengdu-1c").await;
     platform.run(&["host", "drain", "chengdu-1a"]).await;
     platform.run(&["host", "remove", "chengdu-1a"]).await;
     platform
-        .run(&["host", "add", "chengdu-1d", "--dc", "chengdu-1", "--address", &control, "--control-host"])
+        .run(&[
+            "host",
+            "add",
+            "chengdu-1d",
+            "--dc",
+            "chengdu-1",
+            "--address",
+            &control,
+            "--control-host",
+        ])
         .await;
     platform.join("chengdu-1d").await;
     platform.wait_replicated("", 2).await;
@@ -255,7 +421,12 @@ async fn hosts_join_drain_fail_and_are_replaced() {
     for host in ["chengdu-2a", "chengdu-2b"] {
         processes::kill_all(platform.others[host].dir.data(), None).unwrap();
     }
-    let has_left = |status: Status| status.units.values().all(|view| view.unit.status.home != dc(1));
+    let has_left = |status: Status| {
+        status
+            .units
+            .values()
+            .all(|view| view.unit.status.home != dc(1))
+    };
     wait_until("the units have left the lost data center", async || {
         platform.status().await.is_some_and(has_left)
     })
@@ -272,7 +443,12 @@ async fn hosts_join_drain_fail_and_are_replaced() {
 fn package_survives_host_and_data_center_loss() {
     // Holds the lock that serializes whole-platform tests.
     let cluster = Cluster::prepare().unwrap();
-    let bin_dir = Path::new(cluster.command(&[]).as_std().get_program()).parent().unwrap().to_owned();
-    let status = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/package.sh")).arg(bin_dir).status();
+    let bin_dir = Path::new(cluster.command(&[]).as_std().get_program())
+        .parent()
+        .unwrap()
+        .to_owned();
+    let status = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/package.sh"))
+        .arg(bin_dir)
+        .status();
     assert!(status.unwrap().success());
 }

@@ -28,14 +28,22 @@ fn payment(to: &str, minor: &str, currency: &str) -> String {
 
 /// Invalid variants of a transfer.
 fn payments(from: &str, to: &str) -> Vec<Case> {
-    let transfer = |from: &str, body: String, code| Case { path: transfers(from), body, code };
+    let transfer = |from: &str, body: String, code| Case {
+        path: transfers(from),
+        body,
+        code,
+    };
     let yuan = |minor: &str, code| transfer(from, payment(to, minor, "CNY"), code);
     let mistyped = mistyped(from);
     let (amount, number) = ("money.amount_invalid", "account.number_invalid");
     vec![
         transfer(from, "\"no object\"".to_owned(), "request.invalid"),
         transfer(from, format!(r#"{{"to": "{to}"}}"#), "request.invalid"),
-        transfer(from, payment(to, "1", "CNY").replacen('{', r#"{"bonus": 1, "#, 1), "request.invalid"),
+        transfer(
+            from,
+            payment(to, "1", "CNY").replacen('{', r#"{"bonus": 1, "#, 1),
+            "request.invalid",
+        ),
         yuan("\"1\"", "request.invalid"),
         yuan("\"99999999999999999999.00\"", "request.invalid"),
         yuan("1e999", "request.invalid"),
@@ -53,7 +61,11 @@ fn payments(from: &str, to: &str) -> Vec<Case> {
         transfer(&mistyped, payment(to, "1", "CNY"), "routing.key_invalid"),
         transfer("hello", payment(to, "1", "CNY"), "routing.key_invalid"),
         transfer(&unknown(from), payment(to, "1", "CNY"), "account.not_found"),
-        Case { path: "/v1/nothing".to_owned(), body: "{}".to_owned(), code: "route.unknown" },
+        Case {
+            path: "/v1/nothing".to_owned(),
+            body: "{}".to_owned(),
+            code: "route.unknown",
+        },
     ]
 }
 
@@ -67,7 +79,10 @@ pub(crate) async fn requests(cluster: &Cluster, load: &Load<Request>) {
     let (from, to) = (&accounts[0], &accounts[1]);
     let good = payment(to, "1", "CNY");
     let credentials = cluster.environment().unwrap().credentials;
-    let bearer = (AUTHORIZATION, format!("Bearer {}", credentials.token()).parse().unwrap());
+    let bearer = (
+        AUTHORIZATION,
+        format!("Bearer {}", credentials.token()).parse().unwrap(),
+    );
     let http = credentials
         .http_client()
         .unwrap()
@@ -89,14 +104,21 @@ pub(crate) async fn requests(cluster: &Cluster, load: &Load<Request>) {
         let response = post(&http, &url, "{", Some("k")).await;
         mismatches.extend(mismatch(response, "request.invalid", "half a body").await);
     }
-    let url = format!("{}{}", cluster.environment().unwrap().gateways[0].url, transfers(from));
+    let url = format!(
+        "{}{}",
+        cluster.environment().unwrap().gateways[0].url,
+        transfers(from)
+    );
     let response = post(&http, &url, &good, Some(&used_key(cluster, from))).await;
     mismatches.extend(mismatch(response, "idempotency.key_reused", "another body").await);
     assert!(mismatches.is_empty(), "{mismatches:#?}");
 }
 
 async fn post(http: &Client, url: &str, body: &str, key: Option<&str>) -> Response {
-    let mut request = http.post(url).header("content-type", "application/json").body(body.to_owned());
+    let mut request = http
+        .post(url)
+        .header("content-type", "application/json")
+        .body(body.to_owned());
     if let Some(key) = key {
         request = request.header(HEADER_IDEMPOTENCY_KEY, key);
     }
@@ -107,7 +129,8 @@ async fn post(http: &Client, url: &str, body: &str, key: Option<&str>) -> Respon
 fn used_key(cluster: &Cluster, account: &str) -> String {
     let journal: Journal = Journal::read(&cluster.journal()).unwrap();
     let deposit = journal.operations.into_iter().find(|(_, operation)| {
-        let ours = matches!(&operation.request, Request::Deposit { account: to, .. } if to == account);
+        let ours =
+            matches!(&operation.request, Request::Deposit { account: to, .. } if to == account);
         ours && matches!(operation.outcome(), Outcome::Acknowledged(_))
     });
     deposit.unwrap().0
@@ -116,7 +139,10 @@ fn used_key(cluster: &Cluster, account: &str) -> String {
 /// Describes how a response differs from problem details with `code`, if it does.
 async fn mismatch(response: Response, code: &str, label: &str) -> Option<String> {
     let status = response.status().as_u16();
-    let media_type = response.headers().get("content-type").map(|value| value.to_str().unwrap().to_owned());
+    let media_type = response
+        .headers()
+        .get("content-type")
+        .map(|value| value.to_str().unwrap().to_owned());
     let text = response.text().await.unwrap();
     let is_expected = media_type.as_deref() == Some(PROBLEM_MEDIA_TYPE)
         && serde_json::from_str::<Problem>(&text).is_ok_and(|problem| {

@@ -18,7 +18,11 @@ async fn data_survives_stop_and_kill() {
     let load = cluster.load(RATE, Mix::default(), 1).await.unwrap();
     tokio::time::sleep(Duration::from_secs(9)).await;
     let summary = load.stop().await.unwrap();
-    assert_eq!((summary.total.unknown, summary.total.failed_requests), (0, 0), "{summary:#?}");
+    assert_eq!(
+        (summary.total.unknown, summary.total.failed_requests),
+        (0, 0),
+        "{summary:#?}"
+    );
     let before = cluster.verify().await.unwrap();
     assert_clean(&before, 100);
 
@@ -30,11 +34,20 @@ async fn data_survives_stop_and_kill() {
     cluster.wait_healthy().await.unwrap();
     let after = cluster.verify().await.unwrap();
     assert_clean(&after, 100);
-    let postings = |report: &Report| report.units.values().map(|unit| unit.postings).sum::<usize>();
+    let postings = |report: &Report| {
+        report
+            .units
+            .values()
+            .map(|unit| unit.postings)
+            .sum::<usize>()
+    };
     assert!(postings(&after) >= postings(&before));
 
     // Kill only the supervisor, whose children keep running, and then every process.
-    for supervisor in cluster.processes(&processes::Kind::Supervisor, None).unwrap() {
+    for supervisor in cluster
+        .processes(&processes::Kind::Supervisor, None)
+        .unwrap()
+    {
         supervisor.kill().unwrap();
     }
     cluster.up().await.unwrap();
@@ -50,21 +63,36 @@ async fn data_survives_stop_and_kill() {
     let segments = segments(cluster.data());
     assert_eq!(segments.len(), 9, "three replicas of three units");
     processes::kill_all(cluster.data(), None).unwrap();
-    cluster.dujiang(&["down", "--purge", "--yes"]).await.unwrap();
+    cluster
+        .dujiang(&["down", "--purge", "--yes"])
+        .await
+        .unwrap();
     assert!(!cluster.data().exists());
     let list = fs::read_to_string("/proc/sysvipc/shm").unwrap();
-    let left: Vec<&str> = list.lines().filter(|line| segments.contains(&key_and_id(line))).collect();
+    let left: Vec<&str> = list
+        .lines()
+        .filter(|line| segments.contains(&key_and_id(line)))
+        .collect();
     assert!(left.is_empty(), "{left:?}");
 }
 
 /// Key and ID of each System V shared memory segment, from `postmaster.pid`.
 fn segments(data: &Path) -> BTreeSet<Vec<String>> {
-    let dirs = |path: PathBuf| fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path());
+    let dirs = |path: PathBuf| {
+        fs::read_dir(path)
+            .unwrap()
+            .map(|entry| entry.unwrap().path())
+    };
     let units = dirs(data.join("dc")).flat_map(|dc| dirs(dc.join("units")));
     let texts = units.map(|unit| fs::read_to_string(unit.join("pgdata/postmaster.pid")).unwrap());
-    texts.map(|text| key_and_id(text.lines().nth(6).unwrap())).collect()
+    texts
+        .map(|text| key_and_id(text.lines().nth(6).unwrap()))
+        .collect()
 }
 
 fn key_and_id(line: &str) -> Vec<String> {
-    line.split_ascii_whitespace().take(2).map(str::to_owned).collect()
+    line.split_ascii_whitespace()
+        .take(2)
+        .map(str::to_owned)
+        .collect()
 }

@@ -18,7 +18,12 @@ const TRANSACTIONS_MIN: usize = 80;
 
 /// Starts a healthy platform whose lists application gets `args`.
 async fn cluster(args: &[&str]) -> Cluster {
-    let cluster = Cluster::prepare().unwrap().with_lists(args).unwrap().with_fast_failover().unwrap();
+    let cluster = Cluster::prepare()
+        .unwrap()
+        .with_lists(args)
+        .unwrap()
+        .with_fast_failover()
+        .unwrap();
     cluster.up().await.unwrap();
     cluster.wait_healthy().await.unwrap();
     cluster
@@ -37,7 +42,9 @@ async fn serializable_across_dc_loss() {
     let control = cluster.control().unwrap();
     let moved = control.wait_for(TIMEOUT, |status| {
         let stays = status.units[&lists_unit].unit.status.home == home;
-        stays.then(|| "no failover yet".to_owned()).or_else(|| Goal::Serving.unmet(status))
+        stays
+            .then(|| "no failover yet".to_owned())
+            .or_else(|| Goal::Serving.unmet(status))
     });
     moved.await.unwrap();
     tokio::time::sleep(LOAD_TIME).await;
@@ -49,7 +56,10 @@ async fn serializable_across_dc_loss() {
     assert_clean(&report, 50);
     let lists = cluster.verify_lists().unwrap();
     assert!(lists.violations.is_empty(), "{lists:#?}");
-    assert!(lists.acknowledged >= TRANSACTIONS_MIN && lists.elements >= TRANSACTIONS_MIN / 2, "{lists:?}");
+    assert!(
+        lists.acknowledged >= TRANSACTIONS_MIN && lists.elements >= TRANSACTIONS_MIN / 2,
+        "{lists:?}"
+    );
     // In the end every list was read.
     assert_eq!(lists.unread, 0, "{lists:?}");
 }
@@ -63,5 +73,11 @@ async fn detects_injected_stale_reads() {
     tokio::time::sleep(LOAD_TIME * 2).await;
     lists.stop().await.unwrap();
     let report = cluster.verify_lists().unwrap();
-    assert!(report.violations.iter().any(|violation| violation.contains("stale-read")), "{report:#?}");
+    assert!(
+        report
+            .violations
+            .iter()
+            .any(|violation| violation.contains("stale-read")),
+        "{report:#?}"
+    );
 }

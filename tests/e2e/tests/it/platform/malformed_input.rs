@@ -17,38 +17,79 @@ const PSS_KIB_MAX: u64 = 120 * 1024;
 
 /// Invalid HTTP requests.
 fn malformed(token: &str) -> Vec<(&'static str, Vec<u8>)> {
-    let head =
-        format!("POST /v1/accounts/1/transfers HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {token}\r\n");
+    let head = format!(
+        "POST /v1/accounts/1/transfers HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {token}\r\n"
+    );
     let many = "x-many: y\r\n".repeat(20_000);
     vec![
         ("noise", (0..=255).cycle().take(4096).collect()),
-        ("a TLS ClientHello", b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03".repeat(40)),
+        (
+            "a TLS ClientHello",
+            b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03".repeat(40),
+        ),
         ("no version", b"GET /\r\n\r\n".to_vec()),
-        ("a space in a header's name", format!("{head}content-length : 2\r\n\r\n{{}}").into_bytes()),
-        ("two lengths", format!("{head}content-length: 2\r\ncontent-length: 3\r\n\r\n{{}}").into_bytes()),
-        ("a negative length", format!("{head}content-length: -2\r\n\r\n").into_bytes()),
+        (
+            "a space in a header's name",
+            format!("{head}content-length : 2\r\n\r\n{{}}").into_bytes(),
+        ),
+        (
+            "two lengths",
+            format!("{head}content-length: 2\r\ncontent-length: 3\r\n\r\n{{}}").into_bytes(),
+        ),
+        (
+            "a negative length",
+            format!("{head}content-length: -2\r\n\r\n").into_bytes(),
+        ),
         (
             "length and chunks",
-            format!("{head}content-length: 2\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n").into_bytes(),
+            format!("{head}content-length: 2\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n")
+                .into_bytes(),
         ),
-        ("an invalid chunk size", format!("{head}transfer-encoding: chunked\r\n\r\nzz\r\n").into_bytes()),
-        ("a huge header", format!("{head}x: {}\r\n\r\n", "y".repeat(4 << 20)).into_bytes()),
+        (
+            "an invalid chunk size",
+            format!("{head}transfer-encoding: chunked\r\n\r\nzz\r\n").into_bytes(),
+        ),
+        (
+            "a huge header",
+            format!("{head}x: {}\r\n\r\n", "y".repeat(4 << 20)).into_bytes(),
+        ),
         ("many headers", format!("{head}{many}\r\n").into_bytes()),
-        ("a huge path", format!("GET /{} HTTP/1.1\r\nhost: x\r\n\r\n", "y".repeat(4 << 20)).into_bytes()),
-        ("a huge length", format!("{head}content-length: 99999999999\r\n\r\n").into_bytes()),
+        (
+            "a huge path",
+            format!("GET /{} HTTP/1.1\r\nhost: x\r\n\r\n", "y".repeat(4 << 20)).into_bytes(),
+        ),
+        (
+            "a huge length",
+            format!("{head}content-length: 99999999999\r\n\r\n").into_bytes(),
+        ),
     ]
 }
 
 /// Bodies that are not JSON or match no schema.
 fn invalid_json() -> Vec<String> {
     let deep = "[".repeat(2_000);
-    ["", "{", "[]", "7", "\"text\"", "{\"name\": }", "{\"name\": 1e999}", "\0", &deep]
-        .map(str::to_owned)
-        .into()
+    [
+        "",
+        "{",
+        "[]",
+        "7",
+        "\"text\"",
+        "{\"name\": }",
+        "{\"name\": 1e999}",
+        "\0",
+        &deep,
+    ]
+    .map(str::to_owned)
+    .into()
 }
 
 /// Sends bytes, optionally half-closes, and reads until the server closes.
-async fn exchange(port: &Port, credentials: &Credentials, bytes: &[u8], half_close: bool) -> Vec<u8> {
+async fn exchange(
+    port: &Port,
+    credentials: &Credentials,
+    bytes: &[u8],
+    half_close: bool,
+) -> Vec<u8> {
     let mut stream = port.connect(credentials).await;
     // The server may close before reading everything.
     let _ = stream.write_all(bytes).await;
@@ -63,7 +104,12 @@ async fn exchange(port: &Port, credentials: &Credentials, bytes: &[u8], half_clo
 
 async fn malformed_bytes(ports: &[Port], credentials: &Credentials) {
     for (case, bytes) in malformed(&credentials.token()) {
-        let responses = join_all(ports.iter().map(|port| exchange(port, credentials, &bytes, true))).await;
+        let responses = join_all(
+            ports
+                .iter()
+                .map(|port| exchange(port, credentials, &bytes, true)),
+        )
+        .await;
         for (port, response) in ports.iter().zip(responses) {
             assert_rejected(port, case, &response);
         }
@@ -78,7 +124,10 @@ async fn malformed_documents(ports: &[Port], credentials: &Credentials) {
                 slow_clients::head(port, document.len(), credentials)
             );
             let response = exchange(port, credentials, request.as_bytes(), false).await;
-            assert!(!response.is_empty(), "{port:?} does not respond to {document:.20}");
+            assert!(
+                !response.is_empty(),
+                "{port:?} does not respond to {document:.20}"
+            );
             assert_rejected(port, &document, &response);
         }
     }
@@ -93,7 +142,10 @@ async fn assert_serving(ports: &[Port], credentials: &Credentials) {
         );
         let response = exchange(gateway, credentials, request.as_bytes(), false).await;
         let text = String::from_utf8_lossy(&response);
-        assert!(text.starts_with("HTTP/1.1 404") && text.contains("customer.not_found"), "{text}");
+        assert!(
+            text.starts_with("HTTP/1.1 404") && text.contains("customer.not_found"),
+            "{text}"
+        );
     }
 }
 
@@ -111,15 +163,26 @@ async fn every_port_rejects_malformed_input() {
     invalid_requests::requests(&cluster, &load).await;
     slow_clients::assert_disconnected(slow).await;
     assert_serving(&ports, &credentials).await;
-    for kind in [Kind::Control, Kind::Agent, Kind::Guard, Kind::Gateway, Kind::Application] {
+    for kind in [
+        Kind::Control,
+        Kind::Agent,
+        Kind::Guard,
+        Kind::Gateway,
+        Kind::Application,
+    ] {
         for process in cluster.processes(&kind, None).unwrap() {
-            let rollup = match procfs::process::Process::new(process.pid).and_then(|it| it.smaps_rollup()) {
-                // A short-lived tool that exits during the scan is listed as an application.
-                Err(_) if !process.is_alive() => continue,
-                rollup => rollup.unwrap(),
-            };
+            let rollup =
+                match procfs::process::Process::new(process.pid).and_then(|it| it.smaps_rollup()) {
+                    // A short-lived tool that exits during the scan is listed as an application.
+                    Err(_) if !process.is_alive() => continue,
+                    rollup => rollup.unwrap(),
+                };
             let pss = rollup.memory_map_rollup.0[0].extension.map["Pss"] / 1024;
-            assert!(pss < PSS_KIB_MAX, "{kind:?} in {:?} holds {pss} KiB", process.dc);
+            assert!(
+                pss < PSS_KIB_MAX,
+                "{kind:?} in {:?} holds {pss} KiB",
+                process.dc
+            );
         }
     }
     cluster.wait_healthy().await.unwrap();

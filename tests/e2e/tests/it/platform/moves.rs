@@ -20,9 +20,23 @@ const ATTEMPTS_MAX: u32 = 10;
 #[ignore = "full: whole-platform scenario"]
 async fn moves_are_transparent_and_crash_safe() {
     let cluster = cluster().await;
-    let report = drill(&cluster, Scenario::Moves(unit(1), 3), 5, Duration::from_millis(500)).await;
-    assert!(measured(&report, "interest paid") > 0, "{:?}", report.verification);
-    let homes: Vec<_> = report.moves.iter().map(|outcome| outcome.to.clone()).collect();
+    let report = drill(
+        &cluster,
+        Scenario::Moves(unit(1), 3),
+        5,
+        Duration::from_millis(500),
+    )
+    .await;
+    assert!(
+        measured(&report, "interest paid") > 0,
+        "{:?}",
+        report.verification
+    );
+    let homes: Vec<_> = report
+        .moves
+        .iter()
+        .map(|outcome| outcome.to.clone())
+        .collect();
     assert_eq!(homes, [dc(1), dc(2), dc(0)]);
     assert_eq!(report.load.total.failed_requests, 0, "{:#?}", report.moves);
     assert_eq!(report.load.total.unknown, 0);
@@ -33,7 +47,11 @@ async fn moves_are_transparent_and_crash_safe() {
         loop {
             // An interrupted move may have been aborted, so read the current home.
             let status = cluster.wait_serving().await.unwrap();
-            let to = if status.units[&unit(1)].unit.status.home == dc(0) { dc(1) } else { dc(0) };
+            let to = if status.units[&unit(1)].unit.status.home == dc(0) {
+                dc(1)
+            } else {
+                dc(0)
+            };
             let hit = kill_control_at(&cluster, &unit(1), &to, phase).await;
             cluster.wait_healthy().await.unwrap();
             if hit {
@@ -41,7 +59,10 @@ async fn moves_are_transparent_and_crash_safe() {
             }
             // On a busy host, draining can time out and abort the move.
             attempts += 1;
-            assert!(attempts < ATTEMPTS_MAX, "{phase} was not hit in {attempts} moves");
+            assert!(
+                attempts < ATTEMPTS_MAX,
+                "{phase} was not hit in {attempts} moves"
+            );
         }
     }
     load.stop().await.unwrap();
@@ -62,11 +83,19 @@ async fn kill_control_at(cluster: &Cluster, unit: &UnitId, to: &DcId, phase: &st
     let hit = loop {
         if let Ok(event) = tokio::time::timeout(Duration::from_secs(1), watch.next()).await {
             let document: Value = event.unwrap().json().unwrap_or_default();
-            if document["metadata"]["name"] == unit.as_str() && document["status"]["phase"]["name"] == phase {
+            if document["metadata"]["name"] == unit.as_str()
+                && document["status"]["phase"]["name"] == phase
+            {
                 break true;
             }
         } else if Instant::now() >= deadline
-            || control.operation(operation.name()).await.unwrap().status.state.is_finished()
+            || control
+                .operation(operation.name())
+                .await
+                .unwrap()
+                .status
+                .state
+                .is_finished()
         {
             break false;
         }
@@ -75,7 +104,10 @@ async fn kill_control_at(cluster: &Cluster, unit: &UnitId, to: &DcId, phase: &st
     loop {
         match control.operation(&operation.metadata.name).await {
             Ok(operation) if operation.status.state.is_finished() => return hit,
-            _ => assert!(Instant::now() < deadline, "the move did not finish after a kill in {phase}"),
+            _ => assert!(
+                Instant::now() < deadline,
+                "the move did not finish after a kill in {phase}"
+            ),
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

@@ -95,7 +95,14 @@ impl Port {
         if self.server != Server::Gateway {
             return Either::Left(stream);
         }
-        Either::Right(credentials.connector().unwrap().connect(self.at.ip(), stream).await.unwrap())
+        Either::Right(
+            credentials
+                .connector()
+                .unwrap()
+                .connect(self.at.ip(), stream)
+                .await
+                .unwrap(),
+        )
     }
 
     /// Whether the port serves HTTP without a client certificate. The mTLS servers are tested in their own
@@ -111,7 +118,10 @@ pub(crate) fn list(cluster: &Cluster) -> Vec<Port> {
     loop {
         let ports = scan(cluster);
         let count = |server: Server| ports.iter().filter(|port| port.server == server).count();
-        let Some(server) = Server::ALL.into_iter().find(|server| count(*server) != server.count()) else {
+        let Some(server) = Server::ALL
+            .into_iter()
+            .find(|server| count(*server) != server.count())
+        else {
             return ports;
         };
         // Telemetry starts after the serving processes.
@@ -126,7 +136,8 @@ fn scan(cluster: &Cluster) -> Vec<Port> {
         for at in dujiang_service::proc::listening_addresses(process.pid) {
             assert!(at.ip().is_loopback(), "{process:?} listens on {at}");
             let server = Server::of(&process.kind, at.port());
-            let server = server.unwrap_or_else(|| panic!("{process:?} unexpectedly listens on {at}"));
+            let server =
+                server.unwrap_or_else(|| panic!("{process:?} unexpectedly listens on {at}"));
             ports.push(Port { server, at });
         }
     }
@@ -144,8 +155,15 @@ pub(crate) fn assert_rejected(port: &Port, case: &str, response: &[u8]) {
         return;
     }
     let (head, body) = text.split_once("\r\n\r\n").unwrap_or((&text, ""));
-    let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap_or(0_u16);
-    assert!((400..600).contains(&status), "{port:?} accepts {case}: {text}");
+    let status = head
+        .split(' ')
+        .nth(1)
+        .and_then(|status| status.parse().ok())
+        .unwrap_or(0_u16);
+    assert!(
+        (400..600).contains(&status),
+        "{port:?} accepts {case}: {text}"
+    );
     // hyper's own errors have no body; the gateway substitutes problem details.
     let bare = body.is_empty() && !matches!(port.server, Server::Gateway | Server::Mesh);
     assert!(

@@ -18,13 +18,19 @@ async fn drill(cluster: &Cluster, args: &[&str]) -> (Value, bool) {
     let output = cluster.try_dujiang(&args).await.unwrap();
     let shown = serde_json::from_slice(&output.stdout);
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-    (shown.unwrap_or_else(|error| panic!("{error}: {stderr}")), output.status.success())
+    (
+        shown.unwrap_or_else(|error| panic!("{error}: {stderr}")),
+        output.status.success(),
+    )
 }
 
 /// The aspects of a candidate's failed checks.
 fn failed_checks(output: &Value, dc: &str) -> Vec<String> {
     let candidates = output["candidates"].as_array().unwrap();
-    let candidate = candidates.iter().find(|candidate| candidate["dc"] == dc).unwrap();
+    let candidate = candidates
+        .iter()
+        .find(|candidate| candidate["dc"] == dc)
+        .unwrap();
     let checks = candidate["checks"].as_array().unwrap().iter();
     checks
         .filter(|check| check["passed"] == false)
@@ -42,14 +48,26 @@ async fn test_promotions_detect_unready_replica() {
     assert!(ready && output["ready"] == true, "{output:#}");
     let candidates = output["candidates"].as_array().unwrap();
     assert_eq!(candidates.len(), 9);
-    for candidate in candidates.iter().filter(|candidate| candidate["home"] == false) {
+    for candidate in candidates
+        .iter()
+        .filter(|candidate| candidate["home"] == false)
+    {
         let promotion = &candidate["findings"]["test_promotion"];
         assert_eq!(promotion["outcome"], "promoted", "{candidate:#}");
-        assert_eq!(candidate["findings"]["certificates"].as_array().unwrap().len(), 4, "{candidate:#}");
+        assert_eq!(
+            candidate["findings"]["certificates"]
+                .as_array()
+                .unwrap()
+                .len(),
+            4,
+            "{candidate:#}"
+        );
     }
     for name in DATA_CENTERS {
         for number in 1..=3 {
-            let dir = cluster.data().join(format!("dc/{name}/units/unit-{number}/test-promotion"));
+            let dir = cluster
+                .data()
+                .join(format!("dc/{name}/units/unit-{number}/test-promotion"));
             assert!(!dir.exists(), "{} is left", dir.display());
         }
     }
@@ -57,7 +75,11 @@ async fn test_promotions_detect_unready_replica() {
     let after = cluster.wait_healthy().await.unwrap();
     for (name, view) in &before.units {
         let (old, new) = (&view.unit.status, &after.units[name].unit.status);
-        assert_eq!((old.epoch, &old.home, &old.claims), (new.epoch, &new.home, &new.claims), "{name}");
+        assert_eq!(
+            (old.epoch, &old.home, &old.claims),
+            (new.epoch, &new.home, &new.claims),
+            "{name}"
+        );
     }
     assert_eq!(load.progress().unknown, 0, "clients were affected");
 
@@ -68,8 +90,12 @@ async fn test_promotions_detect_unready_replica() {
         process.signal(Signal::SIGSTOP).unwrap();
     }
     let deadline = Instant::now() + TIMEOUT;
-    let status =
-        async || cluster.control().unwrap().status().await.unwrap().units[&unit(1)].unit.status.clone();
+    let status = async || {
+        cluster.control().unwrap().status().await.unwrap().units[&unit(1)]
+            .unit
+            .status
+            .clone()
+    };
     // Wait for the smaller sync set: no candidate is ready during the change.
     while !matches!(&status().await.claims[..], [claim] if !claim.set.members.contains(&dc(2))) {
         assert!(Instant::now() < deadline, "{:?}", status().await);
@@ -77,9 +103,14 @@ async fn test_promotions_detect_unready_replica() {
     }
     let (output, ready) = drill(&cluster, &["--unit", "unit-1"]).await;
     assert!(!ready && output["ready"] == false, "{output:#}");
-    let (healthy, stalled) =
-        (failed_checks(&output, DATA_CENTERS[1]), failed_checks(&output, DATA_CENTERS[2]));
-    assert_eq!(healthy, [""; 0], "the other replica is sufficient: {output:#}");
+    let (healthy, stalled) = (
+        failed_checks(&output, DATA_CENTERS[1]),
+        failed_checks(&output, DATA_CENTERS[2]),
+    );
+    assert_eq!(
+        healthy, [""; 0],
+        "the other replica is sufficient: {output:#}"
+    );
     for aspect in ["replica", "sync-set", "certificates", "test-promotion"] {
         assert!(
             stalled.iter().any(|failed| failed == aspect),
@@ -90,10 +121,22 @@ async fn test_promotions_detect_unready_replica() {
         process.signal(Signal::SIGCONT).unwrap();
     }
     cluster.wait_healthy().await.unwrap();
-    let (output, ready) =
-        drill(&cluster, &["--unit", "unit-1", "--dc", DATA_CENTERS[2], "--skip-test-promotion"]).await;
+    let (output, ready) = drill(
+        &cluster,
+        &[
+            "--unit",
+            "unit-1",
+            "--dc",
+            DATA_CENTERS[2],
+            "--skip-test-promotion",
+        ],
+    )
+    .await;
     assert!(ready, "{output:#}");
-    assert!(output["candidates"][0]["findings"]["test_promotion"].is_null(), "{output:#}");
+    assert!(
+        output["candidates"][0]["findings"]["test_promotion"].is_null(),
+        "{output:#}"
+    );
 
     load.stop().await.unwrap();
     assert_clean(&cluster.verify().await.unwrap(), 100);
@@ -101,6 +144,9 @@ async fn test_promotions_detect_unready_replica() {
     let listed = cluster.dujiang(&["evidence", "list"]).await.unwrap();
     assert_eq!(listed.matches("readiness of").count(), 3, "{listed}");
     cluster.dujiang(&["evidence", "verify"]).await.unwrap();
-    let rejected = cluster.try_dujiang(&["drill", "readiness", "--unit", "unit-9"]).await.unwrap();
+    let rejected = cluster
+        .try_dujiang(&["drill", "readiness", "--unit", "unit-9"])
+        .await
+        .unwrap();
     assert_eq!(rejected.status.code(), Some(2));
 }

@@ -18,13 +18,28 @@ use super::support::{RATE, dc, drill, fast_cluster, measured, set_region_power, 
 /// The identity of a second operator.
 async fn second_operator(cluster: &Cluster) -> std::path::PathBuf {
     let file = cluster.journal().with_file_name("bob.pem");
-    cluster.dujiang(&["operator", "create", "bob", "--out", &file.to_string_lossy()]).await.unwrap();
+    cluster
+        .dujiang(&[
+            "operator",
+            "create",
+            "bob",
+            "--out",
+            &file.to_string_lossy(),
+        ])
+        .await
+        .unwrap();
     file
 }
 
 /// Runs the drill on the region with two of the three data centers.
 async fn lose_chengdu(cluster: &Cluster, seed: u64) -> dujiang_drill::Report {
-    drill(cluster, chengdu(Some(second_operator(cluster).await)), seed, Duration::from_secs(5)).await
+    drill(
+        cluster,
+        chengdu(Some(second_operator(cluster).await)),
+        seed,
+        Duration::from_secs(5),
+    )
+    .await
 }
 
 /// Cancels the drill while replication is stalled. Nothing is killed or lost.
@@ -36,15 +51,27 @@ async fn cancel_before_loss(cluster: &Cluster, seed: u64) {
             options.cancel.cancel();
         }
     };
-    let failure = dujiang_drill::run(&cluster.environment().unwrap(), &chengdu(None), &options, &progress)
-        .await
-        .unwrap_err();
-    assert!(failure.message().contains("before the fault was injected"), "{failure}");
+    let failure = dujiang_drill::run(
+        &cluster.environment().unwrap(),
+        &chengdu(None),
+        &options,
+        &progress,
+    )
+    .await
+    .unwrap_err();
+    assert!(
+        failure.message().contains("before the fault was injected"),
+        "{failure}"
+    );
     cluster.wait_healthy().await.unwrap();
 }
 
 fn chengdu(approver: Option<std::path::PathBuf>) -> Scenario {
-    Scenario::RegionLoss { region: "chengdu".parse().unwrap(), lag: Duration::from_secs(3), approver }
+    Scenario::RegionLoss {
+        region: "chengdu".parse().unwrap(),
+        lag: Duration::from_secs(3),
+        approver,
+    }
 }
 
 /// Runs `dujiang-bank-tools verify`.
@@ -68,30 +95,55 @@ async fn forced_promotion_reports_losses() {
     let report = lose_chengdu(&cluster, 51).await;
     assert_eq!(report.losses.len(), 2, "{report:#?}");
     // Two forced promotions, and synchronous replication suspended for three units.
-    assert_eq!(report.approved_operations.len(), 5, "{:?}", report.approved_operations);
+    assert_eq!(
+        report.approved_operations.len(),
+        5,
+        "{:?}",
+        report.approved_operations
+    );
     for (name, loss) in &report.losses {
-        assert!(loss.blocked_by.contains("cannot be proven"), "{name}: {}", loss.blocked_by);
+        assert!(
+            loss.blocked_by.contains("cannot be proven"),
+            "{name}: {}",
+            loss.blocked_by
+        );
         let estimate = loss.estimate.unwrap();
         let transfers = estimate.transactions.unwrap();
-        assert!(estimate.bytes > 0 && estimate.lag_ms > 0 && transfers > 0, "{name}: {loss:?}");
+        assert!(
+            estimate.bytes > 0 && estimate.lag_ms > 0 && transfers > 0,
+            "{name}: {loss:?}"
+        );
         assert!(loss.lost > 0 && loss.acknowledged > 0, "{name}: {loss:?}");
         // Extrapolate the estimate over the time since the primary's last report.
         let at_most = transfers * (estimate.lag_ms + loss.unreported_ms) / estimate.lag_ms;
-        assert!(loss.lost <= at_most, "{name}: more than {at_most}: {loss:?}");
+        assert!(
+            loss.lost <= at_most,
+            "{name}: more than {at_most}: {loss:?}"
+        );
     }
     assert!(report.writes_without_region > Some(0));
     let lost = report.verification.writes.lost;
     assert!(lost > 0, "no acknowledged write was lost");
     // Without the loss manifests, the missing writes are violations.
     let strict = verify_command(&cluster, &[]).await;
-    assert!(String::from_utf8_lossy(&strict.stdout).contains("acknowledged-missing"), "{strict:?}");
+    assert!(
+        String::from_utf8_lossy(&strict.stdout).contains("acknowledged-missing"),
+        "{strict:?}"
+    );
     assert_eq!(strict.status.code(), Some(1));
-    let csv = cluster.dujiang(&["unit", "losses", unit(1).as_str(), "-o", "csv"]).await.unwrap();
+    let csv = cluster
+        .dujiang(&["unit", "losses", unit(1).as_str(), "-o", "csv"])
+        .await
+        .unwrap();
     assert!(csv.lines().count() > 1 && csv.contains("reapply"), "{csv}");
     // Synchronous replication has resumed.
     let status = cluster.wait_healthy().await.unwrap();
     for (name, view) in &status.units {
-        assert_eq!(view.unit.status.desired_set().unwrap().required_acks, 1, "{name}");
+        assert_eq!(
+            view.unit.status.desired_set().unwrap().required_acks,
+            1,
+            "{name}"
+        );
         assert_eq!(view.unit.spec.replicas.len(), DATA_CENTERS.len());
     }
 }
@@ -108,7 +160,11 @@ async fn assert_losses_accounted(cluster: &Cluster) {
 }
 
 /// Retries a request until it is accepted, approves it as a second operator and returns it.
-async fn request_and_approve(cluster: &Cluster, args: &[&str], approver: &str) -> serde_json::Value {
+async fn request_and_approve(
+    cluster: &Cluster,
+    args: &[&str],
+    approver: &str,
+) -> serde_json::Value {
     let deadline = Instant::now() + TIMEOUT;
     let args = [&["unit"], args, &["--request", "-o", "json"]].concat();
     let request = loop {
@@ -120,9 +176,16 @@ async fn request_and_approve(cluster: &Cluster, args: &[&str], approver: &str) -
     };
     let request: serde_json::Value = serde_json::from_str(&request).unwrap();
     let name = request["metadata"]["name"].as_str().unwrap();
-    let own = cluster.dujiang(&["approve", name, "--yes"]).await.unwrap_err().to_string();
+    let own = cluster
+        .dujiang(&["approve", name, "--yes"])
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(own.contains("another operator"), "{own}");
-    cluster.dujiang(&["approve", name, "--yes", "--identity", approver]).await.unwrap();
+    cluster
+        .dujiang(&["approve", name, "--yes", "--identity", approver])
+        .await
+        .unwrap();
     request
 }
 
@@ -132,10 +195,16 @@ async fn request_and_approve(cluster: &Cluster, args: &[&str], approver: &str) -
 #[ignore = "full: whole-platform scenario"]
 async fn recovers_from_region_loss_without_quorum() {
     let cluster = Cluster::start_ha().await.unwrap();
-    let bob = second_operator(&cluster).await.to_string_lossy().into_owned();
+    let bob = second_operator(&cluster)
+        .await
+        .to_string_lossy()
+        .into_owned();
     let load = cluster.load(RATE, Mix::PAYMENTS, 52).await.unwrap();
     let paid = async |more: u64| {
-        let (deadline, expected) = (Instant::now() + TIMEOUT, load.progress().acknowledged + more);
+        let (deadline, expected) = (
+            Instant::now() + TIMEOUT,
+            load.progress().acknowledged + more,
+        );
         while load.progress().acknowledged < expected {
             assert!(Instant::now() < deadline, "no payments");
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -144,17 +213,30 @@ async fn recovers_from_region_loss_without_quorum() {
     paid(100).await;
     set_region_power(&cluster, false);
     let deadline = Instant::now() + TIMEOUT;
-    while cluster.control().unwrap().status().await.is_ok_and(|status| !status.leader.is_empty()) {
-        assert!(Instant::now() < deadline, "there is a leader without a quorum");
+    while cluster
+        .control()
+        .unwrap()
+        .status()
+        .await
+        .is_ok_and(|status| !status.leader.is_empty())
+    {
+        assert!(
+            Instant::now() < deadline,
+            "there is a leader without a quorum"
+        );
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     let last = dc(2);
     let reason = ["--reason", "chengdu is lost", "--request", "-o", "json"];
     let request = [&["store", "recover", "--from", last.as_str()][..], &reason].concat();
-    let request: serde_json::Value = serde_json::from_str(&cluster.dujiang(&request).await.unwrap()).unwrap();
+    let request: serde_json::Value =
+        serde_json::from_str(&cluster.dujiang(&request).await.unwrap()).unwrap();
     cluster.down().await.unwrap();
     let id = request["id"].as_str().unwrap();
-    cluster.dujiang(&["store", "recover", "--approve", id, "--identity", &bob]).await.unwrap();
+    cluster
+        .dujiang(&["store", "recover", "--approve", id, "--identity", &bob])
+        .await
+        .unwrap();
 
     // `up` returns only when all units serve, which needs the promotions below.
     let mut up = cluster.command(&["up", "--detach"]).spawn().unwrap();
@@ -175,11 +257,18 @@ async fn recovers_from_region_loss_without_quorum() {
     control.wait_for(TIMEOUT, pending).await.unwrap();
     for number in 1..=3 {
         let unit = unit(number).to_string();
-        let request =
-            request_and_approve(&cluster, &["force-promote", &unit, "--dc", last.as_str()], &bob).await;
+        let request = request_and_approve(
+            &cluster,
+            &["force-promote", &unit, "--dc", last.as_str()],
+            &bob,
+        )
+        .await;
         // The estimate must survive the loss of the servers that received the reports.
         let lag = &request["status"]["approval"]["data_loss"]["lag"];
-        assert!(lag["bytes"].is_u64() && lag["transactions"].is_u64(), "{unit}: {request:#}");
+        assert!(
+            lag["bytes"].is_u64() && lag["transactions"].is_u64(),
+            "{unit}: {request:#}"
+        );
     }
     for number in 1..=3 {
         request_and_approve(&cluster, &["suspend-sync", unit(number).as_str()], &bob).await;
@@ -190,7 +279,13 @@ async fn recovers_from_region_loss_without_quorum() {
 
     set_region_power(&cluster, true);
     let status = cluster.wait_healthy().await.unwrap();
-    assert!(status.units.values().all(|view| view.unit.status.home == last), "unnecessary failover");
+    assert!(
+        status
+            .units
+            .values()
+            .all(|view| view.unit.status.home == last),
+        "unnecessary failover"
+    );
     load.stop().await.unwrap();
     // The last acknowledged writes may exist only in the lost region.
     assert_losses_accounted(&cluster).await;
@@ -200,36 +295,76 @@ async fn recovers_from_region_loss_without_quorum() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: whole-platform scenario"]
 async fn witness_preserves_quorum() {
-    let cluster = Cluster::prepare_with_witness().unwrap().up_ha().await.unwrap();
+    let cluster = Cluster::prepare_with_witness()
+        .unwrap()
+        .up_ha()
+        .await
+        .unwrap();
     let witness = DcId::new(WITNESS).unwrap();
     // One etcd member and control server per region, and an etcd member at the witness.
     let member = |dc: &DcId, kind: &Kind| cluster.processes(kind, Some(dc)).unwrap().len();
     let of = |kind: Kind| [&dc(0), &dc(1), &dc(2), &witness].map(|dc| member(dc, &kind));
-    assert_eq!((of(Kind::Etcd), of(Kind::Control)), ([1, 0, 1, 1], [1, 0, 1, 0]));
-    assert_eq!((of(Kind::Postmaster)[3], of(Kind::Gateway)[3]), (0, 0), "it has no data and no units");
+    assert_eq!(
+        (of(Kind::Etcd), of(Kind::Control)),
+        ([1, 0, 1, 1], [1, 0, 1, 0])
+    );
+    assert_eq!(
+        (of(Kind::Postmaster)[3], of(Kind::Gateway)[3]),
+        (0, 0),
+        "it has no data and no units"
+    );
     let output = cluster.dujiang(&["status"]).await.unwrap();
-    assert!(output.contains(&format!("the witness {WITNESS} is running")), "{output}");
+    assert!(
+        output.contains(&format!("the witness {WITNESS} is running")),
+        "{output}"
+    );
 
     // The surviving control server executes the forced promotions.
     let report = lose_chengdu(&cluster, 53).await;
-    assert_eq!((report.losses.len(), report.approved_operations.len()), (2, 5), "{report:#?}");
-    assert!(measured(&report, "interest paid") > 0, "{:?}", report.verification);
+    assert_eq!(
+        (report.losses.len(), report.approved_operations.len()),
+        (2, 5),
+        "{report:#?}"
+    );
+    assert!(
+        measured(&report, "interest paid") > 0,
+        "{:?}",
+        report.verification
+    );
     assert!(report.writes_without_region > Some(0));
-    assert!(report.losses.values().all(|loss| loss.acknowledged > 0), "{:?}", report.losses);
+    assert!(
+        report.losses.values().all(|loss| loss.acknowledged > 0),
+        "{:?}",
+        report.losses
+    );
 
     // Lose the other region, now home to every unit. The survivors have all commits, so failover is
     // automatic.
     let before = cluster.wait_healthy().await.unwrap();
-    assert!(before.units.values().all(|view| view.unit.status.home == dc(2)));
+    assert!(
+        before
+            .units
+            .values()
+            .all(|view| view.unit.status.home == dc(2))
+    );
     let load = cluster.load(RATE, Mix::PAYMENTS, 54).await.unwrap();
     let marker = cluster.data().join("run/power-off").join(dc(2).as_str());
     std::fs::write(&marker, "").unwrap();
     let failed_over = |status: &Status| {
         let stays = |(_, view): &(&UnitId, &UnitView)| view.unit.status.home == dc(2);
-        let pending = status.units.iter().find(stays).map(|(name, view)| format!("{name}: {}", view.waiting));
+        let pending = status
+            .units
+            .iter()
+            .find(stays)
+            .map(|(name, view)| format!("{name}: {}", view.waiting));
         pending.or_else(|| Goal::Serving.unmet(status))
     };
-    cluster.control().unwrap().wait_for(TIMEOUT, failed_over).await.unwrap();
+    cluster
+        .control()
+        .unwrap()
+        .wait_for(TIMEOUT, failed_over)
+        .await
+        .unwrap();
     std::fs::remove_file(&marker).unwrap();
     cluster.wait_healthy().await.unwrap();
 
@@ -237,7 +372,12 @@ async fn witness_preserves_quorum() {
     let marker = cluster.data().join("run/power-off").join(WITNESS);
     std::fs::write(&marker, "").unwrap();
     let deadline = Instant::now() + TIMEOUT;
-    while !cluster.dujiang(&["status"]).await.unwrap().contains(&format!("the witness {WITNESS} is down")) {
+    while !cluster
+        .dujiang(&["status"])
+        .await
+        .unwrap()
+        .contains(&format!("the witness {WITNESS} is down"))
+    {
         assert!(Instant::now() < deadline, "the witness is still there");
     }
     assert!(!cluster.wait_serving().await.unwrap().leader.is_empty());

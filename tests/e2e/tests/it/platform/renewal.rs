@@ -21,17 +21,27 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The files of all identities, of all data centers.
 fn identities(data: &Path) -> Vec<PathBuf> {
-    let dirs = DATA_CENTERS.iter().map(|dc| data.join("dc").join(dc).join("identity"));
-    dirs.flat_map(|dir| fs::read_dir(dir).unwrap()).map(|entry| entry.unwrap().path()).collect()
+    let dirs = DATA_CENTERS
+        .iter()
+        .map(|dc| data.join("dc").join(dc).join("identity"));
+    dirs.flat_map(|dir| fs::read_dir(dir).unwrap())
+        .map(|entry| entry.unwrap().path())
+        .collect()
 }
 
 /// Whether every replica's configuration has the current certificate.
 fn databases_are_renewed(data: &Path) -> bool {
     DATA_CENTERS.iter().all(|dc| {
         let dc = data.join("dc").join(dc);
-        let newest = Bundle::read(&dc.join("identity/postgres.pem")).unwrap().certificate_and_key();
-        let units = fs::read_dir(dc.join("units")).unwrap().map(|entry| entry.unwrap().path());
-        units.into_iter().all(|unit| fs::read_to_string(unit.join("conf/identity.pem")).unwrap() == newest)
+        let newest = Bundle::read(&dc.join("identity/postgres.pem"))
+            .unwrap()
+            .certificate_and_key();
+        let units = fs::read_dir(dc.join("units"))
+            .unwrap()
+            .map(|entry| entry.unwrap().path());
+        units
+            .into_iter()
+            .all(|unit| fs::read_to_string(unit.join("conf/identity.pem")).unwrap() == newest)
     })
 }
 
@@ -40,7 +50,10 @@ fn databases_are_renewed(data: &Path) -> bool {
 async fn renews_certificates_under_load() {
     let cluster = Cluster::prepare().unwrap();
     let manifest = fs::read_to_string(cluster.manifest()).unwrap();
-    let lifetime = format!("{manifest}\nidentities: {{ lifetime: {}s }}\n", LIFETIME.as_secs());
+    let lifetime = format!(
+        "{manifest}\nidentities: {{ lifetime: {}s }}\n",
+        LIFETIME.as_secs()
+    );
     fs::write(cluster.manifest(), lifetime).unwrap();
     let cluster = cluster.up_ha().await.unwrap();
 
@@ -48,8 +61,9 @@ async fn renews_certificates_under_load() {
     let mut seen: BTreeMap<PathBuf, BTreeSet<SystemTime>> = BTreeMap::new();
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        for file in
-            identities(cluster.data()).into_iter().filter(|file| file.extension().is_some_and(|e| e == "pem"))
+        for file in identities(cluster.data())
+            .into_iter()
+            .filter(|file| file.extension().is_some_and(|e| e == "pem"))
         {
             let not_after = Bundle::read(&file).unwrap().not_after().unwrap();
             seen.entry(file).or_default().insert(not_after);
@@ -58,13 +72,20 @@ async fn renews_certificates_under_load() {
         if renewed && databases_are_renewed(cluster.data()) {
             break;
         }
-        assert!(Instant::now() < deadline, "not every identity is renewed: {seen:#?}");
+        assert!(
+            Instant::now() < deadline,
+            "not every identity is renewed: {seen:#?}"
+        );
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
     // Agent, gateway, telemetry collector, PostgreSQL, bank and etcd in each data center.
     assert_eq!(seen.len(), 6 * DATA_CENTERS.len(), "{:?}", seen.keys());
     let summary = load.stop().await.unwrap();
-    assert_eq!((summary.total.failed_requests, summary.total.unknown), (0, 0), "{summary:#?}");
+    assert_eq!(
+        (summary.total.failed_requests, summary.total.unknown),
+        (0, 0),
+        "{summary:#?}"
+    );
     cluster.wait_healthy().await.unwrap();
     // The initial certificates have expired, so new connections prove the renewal.
     assert_clean(&cluster.verify().await.unwrap(), 500);

@@ -30,7 +30,9 @@ pub(super) fn run_suite(cluster: &Cluster, class: &str, image: Option<&str>) {
         .arg(Path::new(ROOT).join("tests/e2e/runtime/suite.py"))
         .arg(class)
         .envs(image.map(|image| ("IMAGE", image)));
-    suite.env("DUJIANG", cluster.binary("dujiang")).env("DUJIANG_DATA", cluster.data());
+    suite
+        .env("DUJIANG", cluster.binary("dujiang"))
+        .env("DUJIANG_DATA", cluster.data());
     run(suite.env("DUJIANG_PREFIX", cluster.host(0).trim_end_matches(".11.1")));
 }
 
@@ -41,33 +43,51 @@ async fn kubernetes_platform(test: &str) -> Option<Cluster> {
     if env::var_os(ENV_ISOLATED).is_none() {
         let (_lock, dir) = (exclusive_lock().unwrap(), tempfile::tempdir().unwrap());
         let mut isolated = Command::new(script);
-        isolated.arg("isolated").arg(dir.path()).arg(env::current_exe().unwrap());
-        run(isolated.env(ENV_ISOLATED, dir.path().join("started")).args([
-            "--ignored",
-            "--nocapture",
-            "--exact",
-            &format!("platform::runtimes::{test}"),
-        ]));
-        assert!(dir.path().join("started").exists(), "the test did not run on the private host");
+        isolated
+            .arg("isolated")
+            .arg(dir.path())
+            .arg(env::current_exe().unwrap());
+        run(isolated
+            .env(ENV_ISOLATED, dir.path().join("started"))
+            .args([
+                "--ignored",
+                "--nocapture",
+                "--exact",
+                &format!("platform::runtimes::{test}"),
+            ]));
+        assert!(
+            dir.path().join("started").exists(),
+            "the test did not run on the private host"
+        );
         return None;
     }
     fs::write(env::var_os(ENV_ISOLATED).unwrap(), "").unwrap();
-    let cluster =
-        Cluster::prepare_in(Networks { prefix: PREFIX.to_owned(), launchers: Vec::new(), claim: None })
-            .and_then(Cluster::with_fast_failover)
-            .unwrap();
+    let cluster = Cluster::prepare_in(Networks {
+        prefix: PREFIX.to_owned(),
+        launchers: Vec::new(),
+        claim: None,
+    })
+    .and_then(Cluster::with_fast_failover)
+    .unwrap();
     run(Command::new(&script)
         .args(["image", PLATFORM_IMAGE])
         .args(["dujiang", "dujiang-bank"].map(|name| cluster.binary(name))));
     run(Command::new(&script).args(["image", "--python", PYTHON_IMAGE]));
-    let kubernetes =
-        format!("{{ kubeconfig: {}, sidecar_image: {PLATFORM_IMAGE:?} }}", env::var("KUBECONFIG").unwrap());
+    let kubernetes = format!(
+        "{{ kubeconfig: {}, sidecar_image: {PLATFORM_IMAGE:?} }}",
+        env::var("KUBECONFIG").unwrap()
+    );
     let manifest = fs::read_to_string(cluster.manifest()).unwrap();
-    let manifest =
-        manifest.replace("        gateway:", &format!("        kubernetes: {kubernetes}\n        gateway:"));
+    let manifest = manifest.replace(
+        "        gateway:",
+        &format!("        kubernetes: {kubernetes}\n        gateway:"),
+    );
     fs::write(
         cluster.manifest(),
-        manifest.replace("    sdk: true", &format!("    sdk: true\n    image: {PLATFORM_IMAGE}")),
+        manifest.replace(
+            "    sdk: true",
+            &format!("    sdk: true\n    image: {PLATFORM_IMAGE}"),
+        ),
     )
     .unwrap();
     cluster.up().await.unwrap();
@@ -112,30 +132,47 @@ async fn waves_lose_no_payment_under_faults() {
 #[ignore = "engines: needs root and Kubernetes"]
 async fn bank_runs_as_pods() {
     // `up` fails unless its smoke test completes a payment.
-    let Some(cluster) = kubernetes_platform("bank_runs_as_pods").await else { return };
+    let Some(cluster) = kubernetes_platform("bank_runs_as_pods").await else {
+        return;
+    };
     let status = cluster.wait_healthy().await.unwrap();
-    assert!(status.agents[&dc(0)].instances["bank-0"].note.starts_with("Pod "));
+    assert!(
+        status.agents[&dc(0)].instances["bank-0"]
+            .note
+            .starts_with("Pod ")
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: needs root and Kubernetes"]
 async fn bank_on_kubernetes_survives_data_center_loss() {
-    let Some(cluster) = kubernetes_platform("bank_on_kubernetes_survives_data_center_loss").await else {
+    let Some(cluster) = kubernetes_platform("bank_on_kubernetes_survives_data_center_loss").await
+    else {
         return;
     };
-    drill(&cluster, Scenario::DcLoss(dc(0)), 11, Duration::from_secs(2)).await;
+    drill(
+        &cluster,
+        Scenario::DcLoss(dc(0)),
+        11,
+        Duration::from_secs(2),
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: needs root and Kubernetes"]
 async fn pods_fulfill_the_contract() {
-    let Some(cluster) = kubernetes_platform("pods_fulfill_the_contract").await else { return };
+    let Some(cluster) = kubernetes_platform("pods_fulfill_the_contract").await else {
+        return;
+    };
     run_suite(&cluster, "Contract", Some(PYTHON_IMAGE));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: needs root and Kubernetes"]
 async fn pods_survive_failures() {
-    let Some(cluster) = kubernetes_platform("pods_survive_failures").await else { return };
+    let Some(cluster) = kubernetes_platform("pods_survive_failures").await else {
+        return;
+    };
     run_suite(&cluster, "Failures", Some(PYTHON_IMAGE));
 }

@@ -10,7 +10,16 @@ use super::runtimes::run_suite;
 async fn imports_pipelines_and_authentication() {
     let cluster = Cluster::prepare().unwrap();
     let manifest = cluster.manifest();
-    let output = cluster.dujiang(&["up", "--detach", "-o", "json", "-f", &manifest.to_string_lossy()]).await;
+    let output = cluster
+        .dujiang(&[
+            "up",
+            "--detach",
+            "-o",
+            "json",
+            "-f",
+            &manifest.to_string_lossy(),
+        ])
+        .await;
     let summary: Value = serde_json::from_str(&output.unwrap()).unwrap();
     cluster.wait_healthy().await.unwrap();
 

@@ -33,7 +33,10 @@ async fn until_replaced(cluster: &Cluster, victim: &Process, before: usize, seed
         if now.len() >= before && now.iter().all(|process| process.pid != victim.pid) {
             return;
         }
-        assert!(Instant::now() < deadline, "{victim:?} was not restarted (seed {seed})");
+        assert!(
+            Instant::now() < deadline,
+            "{victim:?} was not restarted (seed {seed})"
+        );
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -43,7 +46,14 @@ async fn run(signal: Signal, seed: u64) {
     let mut rng = StdRng::seed_from_u64(seed);
     let started_at = Instant::now();
     let load = cluster.load(RATE, Mix::default(), seed).await.unwrap();
-    let kinds = [Kind::Control, Kind::Agent, Kind::Guard, Kind::Gateway, Kind::Application, Kind::Postmaster];
+    let kinds = [
+        Kind::Control,
+        Kind::Agent,
+        Kind::Guard,
+        Kind::Gateway,
+        Kind::Application,
+        Kind::Postmaster,
+    ];
     for kind in kinds {
         tokio::time::sleep(Duration::from_millis(rng.random_range(PAUSE_MS))).await;
         let before = cluster.processes(&kind, None).unwrap().len();
@@ -56,7 +66,10 @@ async fn run(signal: Signal, seed: u64) {
             until_replaced(&cluster, &process, before, seed).await;
         }
         if let Err(error) = cluster.wait_healthy().await {
-            panic!("after {signal} of {kind:?} in {:?} (seed {seed}): {error}", process.dc);
+            panic!(
+                "after {signal} of {kind:?} in {:?} (seed {seed}): {error}",
+                process.dc
+            );
         }
     }
     // Nothing restarts the supervisor: its children keep running until the next `up` adopts them.
@@ -73,7 +86,10 @@ async fn run(signal: Signal, seed: u64) {
     let summary = load.stop().await.unwrap();
     // At most one of three units is unavailable at a time.
     let minimum = started_at.elapsed().as_secs() * u64::from(RATE) / 3;
-    assert!(summary.total.acknowledged > minimum, "seed {seed}: {summary:#?}");
+    assert!(
+        summary.total.acknowledged > minimum,
+        "seed {seed}: {summary:#?}"
+    );
     assert_clean(&cluster.verify().await.unwrap(), minimum);
 }
 

@@ -36,7 +36,11 @@ impl SlowClient {
             Stall::InBody => format!("{head}\r\n{}", &"{\"name\": \"slow\"}"[..number]),
         };
         stream.write_all(partial.as_bytes()).await.unwrap();
-        Self { port, stall, stream }
+        Self {
+            port,
+            stall,
+            stream,
+        }
     }
 
     /// The bank's idle timeout exceeds that of the gateways' pools and is too long to wait for.
@@ -49,7 +53,12 @@ impl SlowClient {
         let mut response = Vec::new();
         // It may also reset the connection.
         let closed = timeout(RESPONSE_TIMEOUT, self.stream.read_to_end(&mut response)).await;
-        assert!(closed.is_ok(), "{:?} never times out a client stalled {:?}", self.port, self.stall);
+        assert!(
+            closed.is_ok(),
+            "{:?} never times out a client stalled {:?}",
+            self.port,
+            self.stall
+        );
         assert_rejected(&self.port, "an unfinished request", &response);
     }
 }
@@ -58,7 +67,10 @@ impl SlowClient {
 pub(crate) fn head(port: &Port, length: usize, credentials: &Credentials) -> String {
     let line = match port.server {
         Server::Console => "POST /v1/session HTTP/1.1".to_owned(),
-        _ => format!("PUT /v1/customers/slow HTTP/1.1\r\nauthorization: Bearer {}", credentials.token()),
+        _ => format!(
+            "PUT /v1/customers/slow HTTP/1.1\r\nauthorization: Bearer {}",
+            credentials.token()
+        ),
     };
     format!(
         "{line}\r\nhost: x\r\n{HEADER_UNIT}: unit-1\r\n{HEADER_EPOCH}: 1\r\n\
@@ -71,14 +83,16 @@ pub(crate) async fn open(ports: &[Port], credentials: &Credentials) -> Vec<SlowC
     let kinds = [Stall::InHead, Stall::InBody];
     let http = ports.iter().filter(|port| port.is_http());
     let each = http.flat_map(|port| kinds.map(|stall| (*port, stall)));
-    let clients = each
-        .flat_map(|(port, stall)| (0..CLIENTS).map(move |n| SlowClient::open(port, stall, n, credentials)));
+    let clients = each.flat_map(|(port, stall)| {
+        (0..CLIENTS).map(move |n| SlowClient::open(port, stall, n, credentials))
+    });
     join_all(clients).await
 }
 
 /// Waits until the servers have closed all connections.
 pub(crate) async fn assert_disconnected(slow: Vec<SlowClient>) {
-    let (exempt, awaited): (Vec<_>, Vec<_>) = slow.into_iter().partition(SlowClient::has_long_timeout);
+    let (exempt, awaited): (Vec<_>, Vec<_>) =
+        slow.into_iter().partition(SlowClient::has_long_timeout);
     join_all(awaited.into_iter().map(SlowClient::assert_disconnected)).await;
     drop(exempt);
 }

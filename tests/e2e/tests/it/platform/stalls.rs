@@ -26,16 +26,30 @@ async fn example() -> Cluster {
     let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples");
     let text = fs::read_to_string(examples.join("two-regions.yaml")).unwrap();
     let host = cluster.host(0);
-    fs::write(cluster.manifest(), text.replace("127.0.", host.strip_suffix("11.1").unwrap())).unwrap();
+    fs::write(
+        cluster.manifest(),
+        text.replace("127.0.", host.strip_suffix("11.1").unwrap()),
+    )
+    .unwrap();
 
     let manifest = cluster.manifest().display().to_string();
     let mobile = examples.join("mobile").display().to_string();
-    cluster.dujiang(&["up", "--detach", "-f", &manifest, "--deploy", &mobile]).await.unwrap();
+    cluster
+        .dujiang(&["up", "--detach", "-f", &manifest, "--deploy", &mobile])
+        .await
+        .unwrap();
     cluster
 }
 
 async fn epochs(cluster: &Cluster) -> Vec<Epoch> {
-    cluster.wait_healthy().await.unwrap().units.values().map(|view| view.unit.status.epoch).collect()
+    cluster
+        .wait_healthy()
+        .await
+        .unwrap()
+        .units
+        .values()
+        .map(|view| view.unit.status.epoch)
+        .collect()
 }
 
 /// Each loop has its own session, to which the kernel gives as much CPU time as to any other (`sched(7)`, autogroups).
@@ -44,7 +58,11 @@ async fn overload() {
     command.args(["timeout", BUSY_TIME, "sh", "-c", "while :; do :; done"]);
     let loops: Vec<_> = (0..BUSY_LOOPS).map(|_| command.spawn().unwrap()).collect();
     for mut child in loops {
-        assert_eq!(child.wait().await.unwrap().code(), Some(124), "the loop ended before its timeout");
+        assert_eq!(
+            child.wait().await.unwrap().code(),
+            Some(124),
+            "the loop ended before its timeout"
+        );
     }
 }
 
@@ -71,9 +89,14 @@ async fn example_survives_overload_and_suspend() {
     // Every lease has expired, so a unit that seems to serve under its old epoch is about to stop.
     let control = cluster.control().unwrap();
     let recovered = control.wait_for(TIMEOUT, |status| {
-        let is_pending =
-            status.units.values().zip(&before).any(|(view, epoch)| view.unit.status.epoch == *epoch);
-        is_pending.then(|| "an election is pending".to_owned()).or_else(|| Goal::Healthy.unmet(status))
+        let is_pending = status
+            .units
+            .values()
+            .zip(&before)
+            .any(|(view, epoch)| view.unit.status.epoch == *epoch);
+        is_pending
+            .then(|| "an election is pending".to_owned())
+            .or_else(|| Goal::Healthy.unmet(status))
     });
     recovered.await.unwrap();
 

@@ -28,7 +28,10 @@ pub(super) fn unit(number: usize) -> UnitId {
 pub(super) fn assert_clean(report: &Report, acknowledged_min: u64) {
     assert!(report.is_clean(), "{:#?}", report.violations);
     let acknowledged = report.journal.unwrap().acknowledged;
-    assert!(acknowledged >= acknowledged_min, "only {acknowledged} payments were acknowledged");
+    assert!(
+        acknowledged >= acknowledged_min,
+        "only {acknowledged} payments were acknowledged"
+    );
 }
 
 /// Starts a healthy platform.
@@ -51,16 +54,30 @@ pub(super) async fn drill(
     seed: u64,
     duration: Duration,
 ) -> dujiang_drill::Report {
-    let (environment, options) = (cluster.environment().unwrap(), cluster.drill_options(seed, duration));
-    let report = dujiang_drill::run(&environment, &scenario, &options, &|_| {}).await.unwrap();
+    let (environment, options) = (
+        cluster.environment().unwrap(),
+        cluster.drill_options(seed, duration),
+    );
+    let report = dujiang_drill::run(&environment, &scenario, &options, &|_| {})
+        .await
+        .unwrap();
     assert!(report.passed(), "{report:#?}");
-    assert_eq!(measured(&report, "business days closed"), 3, "{:?}", report.verification);
+    assert_eq!(
+        measured(&report, "business days closed"),
+        3,
+        "{:?}",
+        report.verification
+    );
     report
 }
 
 /// A count that the bank's hooks reported.
 pub(super) fn measured(report: &dujiang_drill::Report, name: &str) -> u64 {
-    let measurement = report.verification.measurements.iter().find(|measurement| measurement.name == name);
+    let measurement = report
+        .verification
+        .measurements
+        .iter()
+        .find(|measurement| measurement.name == name);
     measurement.unwrap().value.to_string().parse().unwrap()
 }
 
@@ -73,7 +90,10 @@ pub(super) fn set_region_power(cluster: &Cluster, on: bool) {
 
 /// A superuser session on a replica of unit-1.
 pub(super) async fn superuser(cluster: &Cluster, number: usize) -> tokio_postgres::Client {
-    UnitSource::all(&cluster.environment().unwrap())[0].servers[number].connect().await.unwrap()
+    UnitSource::all(&cluster.environment().unwrap())[0].servers[number]
+        .connect()
+        .await
+        .unwrap()
 }
 
 /// Runs a command whose arguments contain no spaces, and parses its JSON output.
@@ -84,47 +104,79 @@ pub(super) async fn json_of(cluster: &Cluster, command: &str) -> serde_json::Val
 
 /// Runs such a command, which must fail, and returns its output.
 pub(super) async fn failure(cluster: &Cluster, command: &str) -> String {
-    cluster.dujiang(&command.split(' ').collect::<Vec<_>>()).await.unwrap_err().to_string()
+    cluster
+        .dujiang(&command.split(' ').collect::<Vec<_>>())
+        .await
+        .unwrap_err()
+        .to_string()
 }
 
 /// The directory with the programs of a package that `scripts/install-deps databases` installs.
 pub(super) fn tool(name: &str) -> PathBuf {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../target/tools/{name}/bin"));
-    path.canonicalize().unwrap_or_else(|_| panic!("{name} is missing; run scripts/install-deps databases"))
+    path.canonicalize()
+        .unwrap_or_else(|_| panic!("{name} is missing; run scripts/install-deps databases"))
 }
 
 /// Waits until a load has this many acknowledged payments.
 pub(super) async fn until_acknowledged(load: &Load<Request>, count: u64) {
     let deadline = Instant::now() + TIMEOUT;
     while load.progress().acknowledged < count {
-        assert!(Instant::now() < deadline, "payments stalled: {:?}", load.progress());
+        assert!(
+            Instant::now() < deadline,
+            "payments stalled: {:?}",
+            load.progress()
+        );
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
 /// Runs a query with `dujiang db psql SOURCE`, and returns its unaligned output.
 pub(super) async fn query(cluster: &Cluster, source: &str, sql: &str) -> String {
-    let args = [vec!["db", "psql"], source.split(' ').collect(), vec!["--", "-Atc", sql]].concat();
+    let args = [
+        vec!["db", "psql"],
+        source.split(' ').collect(),
+        vec!["--", "-Atc", sql],
+    ]
+    .concat();
     cluster.dujiang(&args).await.unwrap().trim().to_owned()
 }
 
 /// Runs a command whose operation needs a second operator's approval, and returns the finished operation.
 pub(super) async fn approved(cluster: &Cluster, command: &str) -> serde_json::Value {
-    let approver = cluster.manifest().with_file_name("approver.pem").display().to_string();
+    let approver = cluster
+        .manifest()
+        .with_file_name("approver.pem")
+        .display()
+        .to_string();
     if !Path::new(&approver).exists() {
-        cluster.dujiang(&["operator", "create", "approver", "--out", &approver]).await.unwrap();
+        cluster
+            .dujiang(&["operator", "create", "approver", "--out", &approver])
+            .await
+            .unwrap();
     }
     let request = json_of(cluster, command).await;
     let name = request["metadata"]["name"].as_str().unwrap();
-    assert!(failure(cluster, &format!("approve {name} --yes")).await.contains("another operator"));
-    cluster.dujiang(&["approve", name, "--yes", "--identity", &approver]).await.unwrap();
+    assert!(
+        failure(cluster, &format!("approve {name} --yes"))
+            .await
+            .contains("another operator")
+    );
+    cluster
+        .dujiang(&["approve", name, "--yes", "--identity", &approver])
+        .await
+        .unwrap();
     json_of(cluster, &format!("operation watch {name}")).await
 }
 
 /// Runs SQL with `dujiang db psql UNIT --write`, and returns its output or its error.
 pub(super) async fn write(cluster: &Cluster, unit: &str, sql: &str) -> Result<String, String> {
-    let output = cluster.dujiang(&["db", "psql", unit, "--write", "--", "-qAtc", sql]).await;
-    output.map(|text| text.trim().to_owned()).map_err(|error| error.to_string())
+    let output = cluster
+        .dujiang(&["db", "psql", unit, "--write", "--", "-qAtc", sql])
+        .await;
+    output
+        .map(|text| text.trim().to_owned())
+        .map_err(|error| error.to_string())
 }
 
 /// Stops a load, none of whose requests may have failed.
@@ -138,7 +190,10 @@ pub(super) async fn close_day(cluster: &Cluster) {
     let mut cut_off = CutOff::take(&cluster.environment().unwrap()).await.unwrap();
     cut_off.release();
     let days = cut_off.wait_closed().await;
-    assert!(days.values().all(|day| matches!(day, Day::Closed { .. })), "{days:?}");
+    assert!(
+        days.values().all(|day| matches!(day, Day::Closed { .. })),
+        "{days:?}"
+    );
 }
 
 /// Verifies the ledger against the journal, and runs the independent auditor.

@@ -12,8 +12,8 @@ use dujiang_drill::processes::Kind;
 use dujiang_e2e::cluster::{Cluster, TIMEOUT};
 
 use super::support::{
-    RATE, approved, assert_clean, close_day, dc, failure, json_of, query, stop_without_failure, superuser,
-    tool, unit, until_acknowledged, verify_and_audit, write,
+    RATE, approved, assert_clean, close_day, dc, failure, json_of, query, stop_without_failure,
+    superuser, tool, unit, until_acknowledged, verify_and_audit, write,
 };
 
 /// Starts a platform whose hosts also have PostgreSQL 18.4 and 18.6.
@@ -24,11 +24,21 @@ async fn start(version: Option<&str>) -> Cluster {
             fs::read_to_string(cluster.manifest()).unwrap(),
             format!("    version: \"{version}\"\n    durability:"),
         );
-        fs::write(cluster.manifest(), manifest.replace("    durability:", &pinned)).unwrap();
+        fs::write(
+            cluster.manifest(),
+            manifest.replace("    durability:", &pinned),
+        )
+        .unwrap();
     }
     let mut up = cluster.command(&["up", "--detach", "-f", cluster.manifest().to_str().unwrap()]);
-    up.env("DUJIANG_PG_PATH", env::join_paths(["postgresql-18.4", "postgresql-18.6"].map(tool)).unwrap());
-    up.env("DUJIANG_PGBACKREST", tool("pgbackrest/usr").join("pgbackrest"));
+    up.env(
+        "DUJIANG_PG_PATH",
+        env::join_paths(["postgresql-18.4", "postgresql-18.6"].map(tool)).unwrap(),
+    );
+    up.env(
+        "DUJIANG_PGBACKREST",
+        tool("pgbackrest/usr").join("pgbackrest"),
+    );
     assert!(up.status().await.unwrap().success());
     cluster.wait_healthy().await.unwrap();
     cluster
@@ -50,10 +60,17 @@ async fn upgrades_minor_version_without_failed_request() {
     let cluster = start(Some("18.4")).await;
     let before = cluster.wait_healthy().await.unwrap();
     assert_eq!(versions(&cluster, "unit-1").await, ["18.4"; 3]);
-    assert!(failure(&cluster, "db upgrade --all --to 18.99").await.contains("lacks PostgreSQL 18.99"));
+    assert!(
+        failure(&cluster, "db upgrade --all --to 18.99")
+            .await
+            .contains("lacks PostgreSQL 18.99")
+    );
 
     let load = cluster.load(RATE, Mix::default(), 7).await.unwrap();
-    cluster.dujiang(&["db", "upgrade", "--all", "--to", "18.6", "--wave-size", "1"]).await.unwrap();
+    cluster
+        .dujiang(&["db", "upgrade", "--all", "--to", "18.6", "--wave-size", "1"])
+        .await
+        .unwrap();
     stop_without_failure(load).await;
     for (name, view) in cluster.wait_healthy().await.unwrap().units {
         assert_eq!(versions(&cluster, name.as_str()).await, ["18.6"; 3]);
@@ -68,10 +85,18 @@ async fn upgrades_minor_version_without_failed_request() {
         |status: &Status| (status.units[&unit(1)].unit.version() != Some("18.4")).then(String::new);
     control.wait_for(TIMEOUT, is_unchanged).await.unwrap();
     cluster.set_power(&dc(0), false).unwrap();
-    let is_at_home = |status: &Status| (status.units[&unit(1)].unit.status.home == dc(0)).then(String::new);
+    let is_at_home =
+        |status: &Status| (status.units[&unit(1)].unit.status.home == dc(0)).then(String::new);
     control.wait_for(TIMEOUT, is_at_home).await.unwrap();
     cluster.set_power(&dc(0), true).unwrap();
-    cluster.dujiang(&["operation", "watch", operation["metadata"]["name"].as_str().unwrap()]).await.unwrap();
+    cluster
+        .dujiang(&[
+            "operation",
+            "watch",
+            operation["metadata"]["name"].as_str().unwrap(),
+        ])
+        .await
+        .unwrap();
     load.stop().await.unwrap();
     cluster.wait_healthy().await.unwrap();
     assert_eq!(versions(&cluster, "unit-1").await, ["18.4"; 3]);
@@ -88,16 +113,31 @@ async fn upgrades_major_version_and_rolls_back() {
     let cluster = start(None).await;
     let load = cluster.load(RATE, Mix::default(), 9).await.unwrap();
     approved(&cluster, "db request-write unit-1 --reason test").await;
-    let (dba, publications) = (superuser(&cluster, 0).await, "SELECT count(*) FROM pg_publication");
+    let (dba, publications) = (
+        superuser(&cluster, 0).await,
+        "SELECT count(*) FROM pg_publication",
+    );
 
     // A table without a replica identity is named before a publication could break its updates.
-    write(&cluster, "unit-1", "CREATE TABLE notes (id serial, text text); INSERT INTO notes DEFAULT VALUES")
-        .await
-        .unwrap();
-    assert!(failure(&cluster, UPGRADE).await.contains("public.notes has no primary key"));
-    write(&cluster, "unit-1", "UPDATE notes SET text = 'a'; ALTER TABLE notes ADD PRIMARY KEY (id)")
-        .await
-        .unwrap();
+    write(
+        &cluster,
+        "unit-1",
+        "CREATE TABLE notes (id serial, text text); INSERT INTO notes DEFAULT VALUES",
+    )
+    .await
+    .unwrap();
+    assert!(
+        failure(&cluster, UPGRADE)
+            .await
+            .contains("public.notes has no primary key")
+    );
+    write(
+        &cluster,
+        "unit-1",
+        "UPDATE notes SET text = 'a'; ALTER TABLE notes ADD PRIMARY KEY (id)",
+    )
+    .await
+    .unwrap();
 
     let partitioned = "CREATE TABLE daily (day date PRIMARY KEY) PARTITION BY LIST (day);
         CREATE FUNCTION add_partition() RETURNS trigger LANGUAGE plpgsql SET search_path = public AS $$ BEGIN
@@ -111,26 +151,43 @@ async fn upgrades_major_version_and_rolls_back() {
     write(&cluster, "unit-1", partitioned).await.unwrap();
 
     // Version 17 has removed this extension.
-    dba.batch_execute("CREATE EXTENSION old_snapshot SCHEMA public").await.unwrap();
-    assert!(failure(&cluster, UPGRADE).await.contains("the extension old_snapshot is not installed"));
-    dba.batch_execute("DROP EXTENSION old_snapshot").await.unwrap();
+    dba.batch_execute("CREATE EXTENSION old_snapshot SCHEMA public")
+        .await
+        .unwrap();
+    assert!(
+        failure(&cluster, UPGRADE)
+            .await
+            .contains("the extension old_snapshot is not installed")
+    );
+    dba.batch_execute("DROP EXTENSION old_snapshot")
+        .await
+        .unwrap();
 
     // Without a way back, no request is held.
     let deny = "CREATE FUNCTION dujiang.deny() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'no subscriptions'; END $$;
         CREATE EVENT TRIGGER deny ON ddl_command_start WHEN TAG IN ('CREATE SUBSCRIPTION') EXECUTE FUNCTION dujiang.deny()";
     dba.batch_execute(deny).await.unwrap();
     let error = failure(&cluster, UPGRADE).await;
-    assert!(error.contains("no subscriptions") && !error.contains("holding"), "{error}");
-    dba.batch_execute("DROP FUNCTION dujiang.deny CASCADE").await.unwrap();
+    assert!(
+        error.contains("no subscriptions") && !error.contains("holding"),
+        "{error}"
+    );
+    dba.batch_execute("DROP FUNCTION dujiang.deny CASCADE")
+        .await
+        .unwrap();
 
     // A transaction that is open at the cutover cannot commit afterwards.
     let open = "SET idle_in_transaction_session_timeout = 0; BEGIN READ ONLY; SELECT FROM notes; SELECT pg_sleep(600)";
-    let (session, upgrade) = tokio::join!(write(&cluster, "unit-1", open), json_of(&cluster, UPGRADE));
+    let (session, upgrade) =
+        tokio::join!(write(&cluster, "unit-1", open), json_of(&cluster, UPGRADE));
     assert!(session.unwrap_err().contains("terminating connection"));
     assert_eq!(upgrade["status"]["result"]["target"], NEW);
     assert_eq!(versions(&cluster, NEW).await, ["18.6"; 3]);
     assert!(
-        write(&cluster, "unit-1", "DELETE FROM notes").await.unwrap_err().contains("not permitted to log in")
+        write(&cluster, "unit-1", "DELETE FROM notes")
+            .await
+            .unwrap_err()
+            .contains("not permitted to log in")
     );
 
     approved(&cluster, &format!("db request-write {NEW} --reason test")).await;
@@ -138,30 +195,54 @@ async fn upgrades_major_version_and_rolls_back() {
     assert_eq!(write(&cluster, NEW, insert).await.unwrap(), "2");
     for ddl in ["ALTER TABLE notes RENAME text TO body", "DROP TABLE notes"] {
         assert!(
-            write(&cluster, NEW, ddl).await.unwrap_err().contains("is rejected while the unit replicates")
+            write(&cluster, NEW, ddl)
+                .await
+                .unwrap_err()
+                .contains("is rejected while the unit replicates")
         );
     }
     // Each cut-off creates a partition, also in the unit that follows.
     close_day(&cluster).await;
-    write(&cluster, NEW, "INSERT INTO daily SELECT day FROM business_day").await.unwrap();
-    assert_eq!(json_of(&cluster, ROLLBACK).await["status"]["result"]["needs_copy"], false);
+    write(
+        &cluster,
+        NEW,
+        "INSERT INTO daily SELECT day FROM business_day",
+    )
+    .await
+    .unwrap();
+    assert_eq!(
+        json_of(&cluster, ROLLBACK).await["status"]["result"]["needs_copy"],
+        false
+    );
     assert_eq!(write(&cluster, "unit-1", insert).await.unwrap(), "3");
     close_day(&cluster).await;
 
     // A row that differs is found, and the next attempt copies the data again.
-    dba.batch_execute("SET session_replication_role = replica; ALTER PUBLICATION _transfer DROP TABLE notes")
-        .await
-        .unwrap();
+    dba.batch_execute(
+        "SET session_replication_role = replica; ALTER PUBLICATION _transfer DROP TABLE notes",
+    )
+    .await
+    .unwrap();
     dba.batch_execute("UPDATE notes SET text = 'b'; ALTER PUBLICATION _transfer ADD TABLE notes")
         .await
         .unwrap();
-    assert!(failure(&cluster, UPGRADE).await.contains("the rows of public.notes differ"));
-    assert_eq!(json_of(&cluster, UPGRADE).await["status"]["result"]["needs_copy"], true);
+    assert!(
+        failure(&cluster, UPGRADE)
+            .await
+            .contains("the rows of public.notes differ")
+    );
+    assert_eq!(
+        json_of(&cluster, UPGRADE).await["status"]["result"]["needs_copy"],
+        true
+    );
 
     // So does a rollback after a move, which loses the replication slot.
     json_of(&cluster, &format!("move {NEW} --to chengdu-2")).await;
     cluster.wait_healthy().await.unwrap();
-    assert_eq!(json_of(&cluster, ROLLBACK).await["status"]["result"]["needs_copy"], true);
+    assert_eq!(
+        json_of(&cluster, ROLLBACK).await["status"]["result"]["needs_copy"],
+        true
+    );
     json_of(&cluster, UPGRADE).await;
     json_of(&cluster, "db upgrade finalize unit-1").await;
     write(&cluster, NEW, "DROP TABLE notes").await.unwrap();
@@ -171,8 +252,14 @@ async fn upgrades_major_version_and_rolls_back() {
     // The fleet's upgrade leaves that unit as it is.
     json_of(&cluster, "db upgrade --all --to 18.6 --wave-size 1").await;
     json_of(&cluster, "db upgrade finalize --all").await;
-    let units: Vec<_> =
-        cluster.wait_healthy().await.unwrap().units.into_keys().map(|it| it.to_string()).collect();
+    let units: Vec<_> = cluster
+        .wait_healthy()
+        .await
+        .unwrap()
+        .units
+        .into_keys()
+        .map(|it| it.to_string())
+        .collect();
     assert_eq!(units, ["unit-1-pg18", "unit-2-pg18", "unit-3-pg18"]);
     close_day(&cluster).await;
     stop_without_failure(load).await;
@@ -191,29 +278,52 @@ enum Victim {
 #[ignore = "full: a fault during each of many transfers"]
 async fn transfer_survives_kill_at_each_step() {
     let cluster = start(None).await;
-    let (load, control) = (cluster.load(RATE, Mix::default(), 10).await.unwrap(), cluster.control().unwrap());
+    let (load, control) = (
+        cluster.load(RATE, Mix::default(), 10).await.unwrap(),
+        cluster.control().unwrap(),
+    );
     json_of(&cluster, UPGRADE).await;
-    let (operations, pair) = (control.resources::<OperationSpec>(), [unit(1), UnitId::new(NEW).unwrap()]);
-    let steps = ["link", "compare", "subscribe-reverse", "drain", "seal", "take-over", "open-target"];
-    let cases = steps
-        .iter()
-        .enumerate()
-        .flat_map(|(step, _)| [Victim::Controller, Victim::Source, Victim::Target].map(|it| (step, it)));
+    let (operations, pair) = (
+        control.resources::<OperationSpec>(),
+        [unit(1), UnitId::new(NEW).unwrap()],
+    );
+    let steps = [
+        "link",
+        "compare",
+        "subscribe-reverse",
+        "drain",
+        "seal",
+        "take-over",
+        "open-target",
+    ];
+    let cases = steps.iter().enumerate().flat_map(|(step, _)| {
+        [Victim::Controller, Victim::Source, Victim::Target].map(|it| (step, it))
+    });
     for (step, victim) in cases.chain([(1, Victim::DataCenter), (5, Victim::DataCenter)]) {
         let status = cluster.wait_healthy().await.unwrap();
         let owner = usize::from(status.units[&pair[0]].unit.spec.slots.is_empty());
-        let unit = &pair[if matches!(victim, Victim::Target) { 1 - owner } else { owner }];
+        let unit = &pair[if matches!(victim, Victim::Target) {
+            1 - owner
+        } else {
+            owner
+        }];
         let home = &status.units[unit].unit.status.home;
         let process = match victim {
             Victim::Controller => cluster.processes(&Kind::Control, None).unwrap().pop(),
             _ => cluster.postmaster(home, unit).unwrap(),
         };
-        let request = json_of(&cluster, &format!("{} --no-wait", [UPGRADE, ROLLBACK][owner])).await;
+        let request = json_of(
+            &cluster,
+            &format!("{} --no-wait", [UPGRADE, ROLLBACK][owner]),
+        )
+        .await;
         let name = request["metadata"]["name"].as_str().unwrap();
         loop {
             let status = operations.get(name).await.unwrap().status;
             if status.state.is_finished()
-                || status.step.is_some_and(|it| steps[step..].contains(&it.name.as_str()))
+                || status
+                    .step
+                    .is_some_and(|it| steps[step..].contains(&it.name.as_str()))
             {
                 break;
             }
@@ -222,7 +332,9 @@ async fn transfer_survives_kill_at_each_step() {
         if let Victim::DataCenter = victim {
             cluster.set_power(home, false).unwrap();
             control
-                .wait_for(TIMEOUT, |it: &Status| (it.units[unit].unit.status.home == *home).then(String::new))
+                .wait_for(TIMEOUT, |it: &Status| {
+                    (it.units[unit].unit.status.home == *home).then(String::new)
+                })
                 .await
                 .unwrap();
             cluster.set_power(home, true).unwrap();
@@ -235,18 +347,33 @@ async fn transfer_survives_kill_at_each_step() {
                 _ => tokio::time::sleep(Duration::from_millis(100)).await,
             }
         };
-        let case =
-            format!("{victim:?} at {}: {:?}", steps[step], outcome.events.last().map(|event| &event.reason));
+        let case = format!(
+            "{victim:?} at {}: {:?}",
+            steps[step],
+            outcome.events.last().map(|event| &event.reason)
+        );
         println!("{case}");
         until_acknowledged(&load, load.progress().acknowledged + 20).await;
         let status = cluster.wait_healthy().await.unwrap();
-        let expected = if outcome.state == OperationState::Succeeded { 1 - owner } else { owner };
+        let expected = if outcome.state == OperationState::Succeeded {
+            1 - owner
+        } else {
+            owner
+        };
         for (index, unit) in pair.iter().enumerate() {
-            assert_eq!(status.units[unit].unit.spec.slots.is_empty(), index != expected, "{case}");
+            assert_eq!(
+                status.units[unit].unit.spec.slots.is_empty(),
+                index != expected,
+                "{case}"
+            );
             json_of(&cluster, &format!("unit allow-failover {unit}")).await;
         }
         let can_write = "SELECT rolcanlogin FROM pg_roles WHERE rolname = 'bank'";
-        assert_eq!(query(&cluster, pair[1 - expected].as_str(), can_write).await, "f", "{case}");
+        assert_eq!(
+            query(&cluster, pair[1 - expected].as_str(), can_write).await,
+            "f",
+            "{case}"
+        );
     }
     load.stop().await.unwrap();
     verify_and_audit(&cluster, 400).await;

@@ -95,14 +95,22 @@ impl JournalAction {
     pub(super) fn check(&self) -> Result<(), AppendError> {
         let check_field = |text: &str, name| {
             let ok = !text.trim().is_empty() && text.chars().count() <= FIELD_CHARS_MAX;
-            if ok { Ok(()) } else { Err(AppendError::InvalidField(name)) }
+            if ok {
+                Ok(())
+            } else {
+                Err(AppendError::InvalidField(name))
+            }
         };
         check_field(&self.actor.id, "actor ID")?;
         check_field(&self.actor.role, "actor role")?;
         check_field(&self.name, "action name")?;
         check_field(&self.kind, "object type")?;
         check_field(&self.object, "object ID")?;
-        if [&self.before, &self.after].into_iter().flatten().any(|state| state.len() > STATE_BYTES_MAX) {
+        if [&self.before, &self.after]
+            .into_iter()
+            .flatten()
+            .any(|state| state.len() > STATE_BYTES_MAX)
+        {
             return Err(AppendError::StateTooLarge);
         }
         if let Some(approval) = &self.approval {

@@ -22,7 +22,9 @@ impl JournalId {
 
     /// Returns the genesis digest.
     fn origin(&self) -> Digest {
-        FieldHasher::new("dujiang journal origin 1").text(&self.0).digest()
+        FieldHasher::new("dujiang journal origin 1")
+            .text(&self.0)
+            .digest()
     }
 }
 
@@ -74,7 +76,10 @@ impl Chain {
     /// Starts an empty journal.
     pub fn begin(journal: JournalId) -> Self {
         let digest = journal.origin();
-        Self { journal, head: Checkpoint { number: 0, digest } }
+        Self {
+            journal,
+            head: Checkpoint { number: 0, digest },
+        }
     }
 
     /// Resumes a journal after `head`.
@@ -100,6 +105,11 @@ impl Chain {
         let previous = self.head.digest;
         let digest = digest_of(&self.journal, number, previous, &action);
         self.head = Checkpoint { number, digest };
-        Ok(Record { number, previous, action, digest })
+        Ok(Record {
+            number,
+            previous,
+            action,
+            digest,
+        })
     }
 }

@@ -129,6 +129,9 @@ mod tests {
     fn encoding_is_stable() {
         // printf '\0\0\0\0\0\0\0\1t\0\0\0\0\0\0\0\2ab' | sha256sum
         let digest = FieldHasher::new("t").text("ab").digest();
-        assert_eq!(digest.to_string(), "fb410cf4a51feb80885d8f15ee8e98b816249de5c84f2ee6d0a1a66dd47cfa39");
+        assert_eq!(
+            digest.to_string(),
+            "fb410cf4a51feb80885d8f15ee8e98b816249de5c84f2ee6d0a1a66dd47cfa39"
+        );
     }
 }

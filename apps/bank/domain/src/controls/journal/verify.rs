@@ -75,28 +75,45 @@ pub fn verify(
     // A checkpoint may also cover the starting point.
     while let Some(known) = ahead.next_if(|checkpoint| checkpoint.number == head.number) {
         if known.digest != head.digest {
-            return Err(Tampering::Rewritten { after: 0, position: head.number });
+            return Err(Tampering::Rewritten {
+                after: 0,
+                position: head.number,
+            });
         }
     }
     for (at, record) in records.iter().enumerate() {
         // No record can follow the maximum sequence number.
         let Some(position) = head.number.checked_add(1) else {
-            return Err(Tampering::Inserted { position: head.number });
+            return Err(Tampering::Inserted {
+                position: head.number,
+            });
         };
         check_record(journal, head, &records[at..], record, position)?;
-        head = Checkpoint { number: record.number, digest: record.digest };
+        head = Checkpoint {
+            number: record.number,
+            digest: record.digest,
+        };
         while let Some(known) = ahead.next_if(|checkpoint| checkpoint.number == position) {
             if known.digest != record.digest {
-                return Err(Tampering::Rewritten { after: proven, position });
+                return Err(Tampering::Rewritten {
+                    after: proven,
+                    position,
+                });
             }
             proven = position;
         }
     }
     let highest = checkpoints.last().map_or(0, |checkpoint| checkpoint.number);
     if highest > head.number {
-        return Err(Tampering::Truncated { last: head.number, checkpoint: highest });
+        return Err(Tampering::Truncated {
+            last: head.number,
+            checkpoint: highest,
+        });
     }
-    Ok(VerifiedChain { head, unproven: head.number - proven })
+    Ok(VerifiedChain {
+        head,
+        unproven: head.number - proven,
+    })
 }
 
 /// Checks that `rest[0]` has the expected sequence number and follows `head`.
@@ -119,13 +136,19 @@ fn check_record(
     if later.first().is_some_and(follows) {
         let swapped = record.number == position + 1 && digest_matches(record);
         return Err(if swapped {
-            Tampering::Reordered { position, found: record.number }
+            Tampering::Reordered {
+                position,
+                found: record.number,
+            }
         } else {
             Tampering::Inserted { position }
         });
     }
     if later.iter().any(follows) {
-        return Err(Tampering::Reordered { position, found: record.number });
+        return Err(Tampering::Reordered {
+            position,
+            found: record.number,
+        });
     }
     if !digest_matches(record) {
         return Err(Tampering::Changed { position });
@@ -138,6 +161,14 @@ fn check_record(
     }
     // The record is self-consistent but has the wrong predecessor. If its successor links to it, the
     // predecessor was modified and rehashed.
-    let original = later.first().is_none_or(|next| next.previous == record.digest);
-    Err(Tampering::Changed { position: if original && head.number > 0 { head.number } else { position } })
+    let original = later
+        .first()
+        .is_none_or(|next| next.previous == record.digest);
+    Err(Tampering::Changed {
+        position: if original && head.number > 0 {
+            head.number
+        } else {
+            position
+        },
+    })
 }

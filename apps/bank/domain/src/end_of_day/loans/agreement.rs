@@ -47,7 +47,11 @@ pub struct CreditTerms {
 
 impl LoanAgreement {
     /// Returns a term loan's rate history as of the end of `as_of`.
-    pub(crate) fn rates(&self, as_of: Date, posted: &PostedRates) -> Result<Timeline<Rate>, RuleError> {
+    pub(crate) fn rates(
+        &self,
+        as_of: Date,
+        posted: &PostedRates,
+    ) -> Result<Timeline<Rate>, RuleError> {
         match &self.floating {
             Some(floating) => floating.rates(self.terms.rate, as_of, posted),
             None => Ok(Timeline::always(self.terms.rate)),
@@ -62,15 +66,26 @@ impl LoanAgreement {
             };
             return Ok(source.on(day, posted)?);
         }
-        Ok(self.rates(day, posted)?.at(day).copied().unwrap_or(self.terms.rate))
+        Ok(self
+            .rates(day, posted)?
+            .at(day)
+            .copied()
+            .unwrap_or(self.terms.rate))
     }
 
     /// Returns the agreement with the rate effective on `day`, the basis of the penalty rate.
-    pub(super) fn on(&self, day: Date, posted: &PostedRates) -> Result<Cow<'_, Self>, ProcessingError> {
+    pub(super) fn on(
+        &self,
+        day: Date,
+        posted: &PostedRates,
+    ) -> Result<Cow<'_, Self>, ProcessingError> {
         let rate = self.rate(day, posted)?;
         if rate == self.terms.rate {
             return Ok(Cow::Borrowed(self));
         }
-        Ok(Cow::Owned(Self { terms: LoanTerms { rate, ..self.terms }, ..self.clone() }))
+        Ok(Cow::Owned(Self {
+            terms: LoanTerms { rate, ..self.terms },
+            ..self.clone()
+        }))
     }
 }

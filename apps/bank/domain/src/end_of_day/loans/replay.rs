@@ -36,10 +36,19 @@ impl ReplayedLoan {
     /// Whether the borrower owes less penalty interest than in `actual`, and has repaid at least as much.
     pub fn improves_on(&self, actual: &LoanState) -> bool {
         let penalty = |state: &LoanState| {
-            state.penalty.atoms() + state.dues.iter().map(|due| due.in_grace.atoms()).sum::<i128>()
+            state.penalty.atoms()
+                + state
+                    .dues
+                    .iter()
+                    .map(|due| due.in_grace.atoms())
+                    .sum::<i128>()
         };
         let repaid = |state: &LoanState| {
-            state.dues.iter().map(|due| due.principal_paid_minor + due.interest_paid_minor).sum::<i64>()
+            state
+                .dues
+                .iter()
+                .map(|due| due.principal_paid_minor + due.interest_paid_minor)
+                .sum::<i64>()
         };
         penalty(&self.state) < penalty(actual) && repaid(&self.state) >= repaid(actual)
     }
@@ -60,10 +69,23 @@ impl LoanState {
         if self.credit.is_some() {
             return Err(ProcessingError::ProductMismatch);
         }
-        let first = self.dues.iter().map(|due| due.payable).fold(self.until, Date::min);
-        let mut state = Self { until: first, penalty: Interest::ZERO, penalty_paid_minor: 0, ..self.clone() };
+        let first = self
+            .dues
+            .iter()
+            .map(|due| due.payable)
+            .fold(self.until, Date::min);
+        let mut state = Self {
+            until: first,
+            penalty: Interest::ZERO,
+            penalty_paid_minor: 0,
+            ..self.clone()
+        };
         for due in &mut state.dues {
-            (due.principal_paid_minor, due.interest_paid_minor, due.in_grace) = (0, 0, Interest::ZERO);
+            (
+                due.principal_paid_minor,
+                due.interest_paid_minor,
+                due.in_grace,
+            ) = (0, 0, Interest::ZERO);
         }
         let (mut collections, mut collected) = (Vec::new(), 0_i64);
         loop {
@@ -76,7 +98,8 @@ impl LoanState {
             if funds > 0 {
                 let allocation = state.pay(agreement, day, funds)?;
                 collected += funds - allocation.unallocated_minor;
-                collections.extend(Some((day, allocation.paid)).filter(|(_, paid)| !paid.is_empty()));
+                collections
+                    .extend(Some((day, allocation.paid)).filter(|(_, paid)| !paid.is_empty()));
             }
             if day == self.until {
                 return Ok(ReplayedLoan { state, collections });
@@ -89,14 +112,26 @@ impl LoanState {
         let (mut principal, mut interest) = (repayment.principal_minor, repayment.interest_minor);
         for due in &mut self.dues {
             for (left, paid, scheduled) in [
-                (&mut principal, &mut due.principal_paid_minor, due.instalment.principal_minor),
-                (&mut interest, &mut due.interest_paid_minor, due.instalment.interest_minor),
+                (
+                    &mut principal,
+                    &mut due.principal_paid_minor,
+                    due.instalment.principal_minor,
+                ),
+                (
+                    &mut interest,
+                    &mut due.interest_paid_minor,
+                    due.instalment.interest_minor,
+                ),
             ] {
                 let taken = (*left).min(scheduled - *paid);
                 (*left, *paid) = (*left - taken, *paid + taken);
             }
         }
         self.penalty_paid_minor += repayment.penalty_minor;
-        if principal == 0 && interest == 0 { Ok(()) } else { Err(ProcessingError::OutOfRange) }
+        if principal == 0 && interest == 0 {
+            Ok(())
+        } else {
+            Err(ProcessingError::OutOfRange)
+        }
     }
 }

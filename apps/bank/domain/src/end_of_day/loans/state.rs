@@ -123,7 +123,12 @@ impl InstalmentState {
 
     /// Returns straight-line accrued interest at the end of `day`, rounded half up.
     fn earned(&self, day: Date) -> Result<i64, RuleError> {
-        let Instalment { from, due, interest_minor, .. } = self.instalment;
+        let Instalment {
+            from,
+            due,
+            interest_minor,
+            ..
+        } = self.instalment;
         let days = |to: Date| i128::from((to - from).get_days());
         let (elapsed, all) = (days(tomorrow(day)?), days(due));
         if elapsed >= all {
@@ -150,8 +155,14 @@ impl LoanState {
 
     /// Creates the state of a credit line opened on `on`.
     pub fn credit_line(on: Date, currency: Currency) -> Self {
-        let drawn = RevolvingBalance { minor: 0, accrual: Accrual::start(on, currency) };
-        Self { credit: Some(drawn), ..Self::term_loan(on, &[]) }
+        let drawn = RevolvingBalance {
+            minor: 0,
+            accrual: Accrual::start(on, currency),
+        };
+        Self {
+            credit: Some(drawn),
+            ..Self::term_loan(on, &[])
+        }
     }
 
     /// Returns the outstanding principal.
@@ -164,7 +175,10 @@ impl LoanState {
 
     /// True if any debt remains, including unbilled interest.
     pub fn has_debt(&self) -> Result<bool, RuleError> {
-        let unbilled = self.credit.as_ref().map_or(Ok(0), |drawn| drawn.accrual.parts().exact.rounded())?;
+        let unbilled = self
+            .credit
+            .as_ref()
+            .map_or(Ok(0), |drawn| drawn.accrual.parts().exact.rounded())?;
         Ok(unbilled > 0
             || self.outstanding_minor()? > 0
             || !self.amounts_due_by(self.until, Date::MAX)?.is_empty())
@@ -172,17 +186,25 @@ impl LoanState {
 
     fn instalments_open(&self) -> Result<i64, RuleError> {
         let mut opens = self.dues.iter().map(InstalmentState::principal_open);
-        opens.try_fold(0_i64, i64::checked_add).ok_or(RuleError::OutOfRange)
+        opens
+            .try_fold(0_i64, i64::checked_add)
+            .ok_or(RuleError::OutOfRange)
     }
 
     /// Returns the days past due of the oldest unpaid instalment.
     pub fn days_overdue(&self, day: Date) -> u32 {
         let open = self.dues.iter().filter(|due| due.is_open());
-        open.map(|due| days_overdue(due.payable, day)).max().unwrap_or(0)
+        open.map(|due| days_overdue(due.payable, day))
+            .max()
+            .unwrap_or(0)
     }
 
     /// Charges deferred penalty interest after grace periods expire. Fails if earlier days are unprocessed.
-    pub(super) fn begin_day(&mut self, agreement: &LoanAgreement, day: Date) -> Result<(), ProcessingError> {
+    pub(super) fn begin_day(
+        &mut self,
+        agreement: &LoanAgreement,
+        day: Date,
+    ) -> Result<(), ProcessingError> {
         if self.until != day {
             return Err(ProcessingError::UnprocessedDays { until: self.until });
         }
@@ -223,9 +245,17 @@ impl LoanState {
         agreement: &LoanAgreement,
         holidays: &BusinessDays,
     ) -> Result<(), RuleError> {
-        let Some(convention) = agreement.business_days else { return Ok(()) };
-        for due in self.dues.iter_mut().filter(|due| due.payable >= self.until && due.is_open()) {
-            due.payable = holidays.adjust(due.instalment.due, convention)?.max(self.until);
+        let Some(convention) = agreement.business_days else {
+            return Ok(());
+        };
+        for due in self
+            .dues
+            .iter_mut()
+            .filter(|due| due.payable >= self.until && due.is_open())
+        {
+            due.payable = holidays
+                .adjust(due.instalment.due, convention)?
+                .max(self.until);
         }
         Ok(())
     }
@@ -233,7 +263,14 @@ impl LoanState {
     /// Returns the index of the first future instalment, and all future instalments.
     fn not_due(&self, day: Date) -> (usize, Vec<Instalment>) {
         let first = self.dues.partition_point(|due| due.is_past(day));
-        (first, self.dues.iter().skip(first).map(|due| due.instalment).collect())
+        (
+            first,
+            self.dues
+                .iter()
+                .skip(first)
+                .map(|due| due.instalment)
+                .collect(),
+        )
     }
 
     /// Allocates a payment to the amounts due on `day`. Earlier days must be processed.
@@ -257,14 +294,20 @@ impl LoanState {
         minor: i64,
     ) -> Result<Allocation, ProcessingError> {
         self.begin_day(agreement, day)?;
-        let mut allocation = agreement.order.allocate(minor, &self.amounts_due_by(day, Date::MAX)?)?;
+        let mut allocation = agreement
+            .order
+            .allocate(minor, &self.amounts_due_by(day, Date::MAX)?)?;
         self.apply_payments(&allocation.paid)?;
         if let Some(drawn) = &mut self.credit {
             let more = allocation.unallocated_minor.min(drawn.minor);
             if more > 0 {
                 drawn.minor -= more;
                 allocation.unallocated_minor -= more;
-                allocation.paid.push(AmountDue { due: day, kind: DebtComponent::Principal, minor: more });
+                allocation.paid.push(AmountDue {
+                    due: day,
+                    kind: DebtComponent::Principal,
+                    minor: more,
+                });
             }
         }
         Ok(allocation)
@@ -276,12 +319,21 @@ impl LoanState {
             return Err(ProcessingError::UnprocessedDays { until: self.until });
         }
         let owed = self.amounts_due(day)?;
-        let owed_minor = owed.iter().map(|owed| owed.minor).fold(0, i64::saturating_add);
+        let owed_minor = owed
+            .iter()
+            .map(|owed| owed.minor)
+            .fold(0, i64::saturating_add);
         if owed_minor > 0 {
             return Err(ProcessingError::PaymentDue { owed_minor });
         }
-        let drawn = self.credit.as_mut().ok_or(ProcessingError::ProductMismatch)?;
-        drawn.minor = drawn.minor.checked_add(minor).ok_or(ProcessingError::OutOfRange)?;
+        let drawn = self
+            .credit
+            .as_mut()
+            .ok_or(ProcessingError::ProductMismatch)?;
+        drawn.minor = drawn
+            .minor
+            .checked_add(minor)
+            .ok_or(ProcessingError::OutOfRange)?;
         Ok(())
     }
 
@@ -293,21 +345,35 @@ impl LoanState {
         day: Date,
         posted: &PostedRates,
     ) -> Result<(), ProcessingError> {
-        let Some(terms) = &agreement.credit else { return Ok(()) };
-        let overdue =
-            self.dues.iter().filter(|due| due.instalment.due <= day).map(InstalmentState::principal_open);
+        let Some(terms) = &agreement.credit else {
+            return Ok(());
+        };
+        let overdue = self
+            .dues
+            .iter()
+            .filter(|due| due.instalment.due <= day)
+            .map(InstalmentState::principal_open);
         let overdue = overdue.fold(0, i64::saturating_add);
         let billed = self.instalments_open()?;
-        let drawn = self.credit.as_mut().ok_or(ProcessingError::ProductMismatch)?;
+        let drawn = self
+            .credit
+            .as_mut()
+            .ok_or(ProcessingError::ProductMismatch)?;
         let resolved = terms.interest.resolve_rates(
             posted,
-            Opening { on: day, months: None, carried_minor: 0 },
+            Opening {
+                on: day,
+                months: None,
+                carried_minor: 0,
+            },
             day,
             day,
         )?;
         let currency = drawn.accrual.currency();
         let next = tomorrow(day)?;
-        drawn.accrual.advance(next, Money::new(drawn.minor - overdue, currency), &resolved)?;
+        drawn
+            .accrual
+            .advance(next, Money::new(drawn.minor - overdue, currency), &resolved)?;
         let settlement = terms.interest.settlement;
         if settlement.next(day)? != Some(day) {
             return Ok(());
@@ -315,7 +381,11 @@ impl LoanState {
         let due = settlement.next(next)?.ok_or(ProcessingError::OutOfRange)?;
         let settled = drawn.accrual.settle(day, &resolved)?;
         let opening_minor = drawn.minor - billed;
-        let principal_minor = terms.minimum_payment.compute(opening_minor)?.min(opening_minor).max(0);
+        let principal_minor = terms
+            .minimum_payment
+            .compute(opening_minor)?
+            .min(opening_minor)
+            .max(0);
         // Billed interest is floored at zero.
         let interest_minor = settled.interest.minor.max(0);
         if principal_minor + interest_minor > 0 {
@@ -346,20 +416,42 @@ impl LoanState {
         posted: &PostedRates,
     ) -> Result<PrepaymentAmounts, ProcessingError> {
         self.begin_day(agreement, on)?;
-        let owed_minor = self.amounts_due(on)?.iter().map(|owed| owed.minor).fold(0, i64::saturating_add);
+        let owed_minor = self
+            .amounts_due(on)?
+            .iter()
+            .map(|owed| owed.minor)
+            .fold(0, i64::saturating_add);
         if owed_minor > 0 {
             return Err(ProcessingError::PaymentDue { owed_minor });
         }
-        let moved = self.dues.iter().map(|due| (due.instalment.due, due.payable));
-        if let Some((due, payable)) = moved.clone().find(|(due, payable)| (*due <= on) != (*payable <= on)) {
-            return Err(ProcessingError::DueDateAdjusted { until: due.max(payable) });
+        let moved = self
+            .dues
+            .iter()
+            .map(|due| (due.instalment.due, due.payable));
+        if let Some((due, payable)) = moved
+            .clone()
+            .find(|(due, payable)| (*due <= on) != (*payable <= on))
+        {
+            return Err(ProcessingError::DueDateAdjusted {
+                until: due.max(payable),
+            });
         }
         let (first, unpaid) = self.not_due(on);
         let all = unpaid.first().map_or(0, |current| current.opening_minor);
         let principal_minor = minor.unwrap_or(all);
         // The open day's rate is not final yet.
-        let rates = agreement.rates(on.yesterday().map_err(|_| ProcessingError::OutOfRange)?, posted)?;
-        let result = early.repay(&agreement.terms, &rates, drawn, &unpaid, on, principal_minor)?;
+        let rates = agreement.rates(
+            on.yesterday().map_err(|_| ProcessingError::OutOfRange)?,
+            posted,
+        )?;
+        let result = early.repay(
+            &agreement.terms,
+            &rates,
+            drawn,
+            &unpaid,
+            on,
+            principal_minor,
+        )?;
         self.dues.truncate(first);
         if let Some(current) = unpaid.first() {
             let repaid = Instalment {
@@ -375,7 +467,10 @@ impl LoanState {
                 ..InstalmentState::of(repaid)
             });
         }
-        let later = result.remaining.iter().map(|row| Instalment { number: row.number + 1, ..*row });
+        let later = result.remaining.iter().map(|row| Instalment {
+            number: row.number + 1,
+            ..*row
+        });
         self.dues.extend(later.map(InstalmentState::of));
         Ok(PrepaymentAmounts {
             principal_minor,
@@ -392,21 +487,39 @@ impl LoanState {
     /// Returns the unpaid amounts payable through `until`, classified as of `day`.
     fn amounts_due_by(&self, day: Date, until: Date) -> Result<Vec<AmountDue>, RuleError> {
         let mut owed = Vec::new();
-        let fallen_due = self.dues.iter().filter(|due| due.payable <= until && due.is_open());
+        let fallen_due = self
+            .dues
+            .iter()
+            .filter(|due| due.payable <= until && due.is_open());
         for open in fallen_due {
             let due = open.instalment.due;
             let (interest, principal) = if open.payable < day {
-                (DebtComponent::OverdueInterest, DebtComponent::OverduePrincipal)
+                (
+                    DebtComponent::OverdueInterest,
+                    DebtComponent::OverduePrincipal,
+                )
             } else {
                 (DebtComponent::Interest, DebtComponent::Principal)
             };
-            owed.push(AmountDue { due, kind: interest, minor: open.interest_open() });
-            owed.push(AmountDue { due, kind: principal, minor: open.principal_open() });
+            owed.push(AmountDue {
+                due,
+                kind: interest,
+                minor: open.interest_open(),
+            });
+            owed.push(AmountDue {
+                due,
+                kind: principal,
+                minor: open.principal_open(),
+            });
         }
         let penalty = self.penalty.rounded()?.checked_sub(self.penalty_paid_minor);
         let minor = penalty.ok_or(RuleError::OutOfRange)?;
         let due = owed.first().map_or(day, |owed| owed.due);
-        owed.push(AmountDue { due, kind: DebtComponent::Penalty, minor });
+        owed.push(AmountDue {
+            due,
+            kind: DebtComponent::Penalty,
+            minor,
+        });
         owed.retain(|owed| owed.minor > 0);
         Ok(owed)
     }
@@ -414,7 +527,10 @@ impl LoanState {
     /// Records allocated payments.
     fn apply_payments(&mut self, paid: &[AmountDue]) -> Result<(), ProcessingError> {
         for paid in paid {
-            let due = self.dues.iter_mut().find(|due| due.instalment.due == paid.due);
+            let due = self
+                .dues
+                .iter_mut()
+                .find(|due| due.instalment.due == paid.due);
             let sum = match (paid.kind, due) {
                 (DebtComponent::Penalty | DebtComponent::Fee, _) => &mut self.penalty_paid_minor,
                 (DebtComponent::OverdueInterest | DebtComponent::Interest, Some(due)) => {
@@ -425,7 +541,9 @@ impl LoanState {
                 }
                 (_, None) => return Err(ProcessingError::OutOfRange),
             };
-            *sum = sum.checked_add(paid.minor).ok_or(ProcessingError::OutOfRange)?;
+            *sum = sum
+                .checked_add(paid.minor)
+                .ok_or(ProcessingError::OutOfRange)?;
             if let (DebtComponent::OverduePrincipal | DebtComponent::Principal, Some(drawn)) =
                 (paid.kind, &mut self.credit)
             {
@@ -436,17 +554,27 @@ impl LoanState {
     }
 
     /// Accrues one day of penalty interest and marks `day` as processed.
-    pub(super) fn end_day(&mut self, agreement: &LoanAgreement, day: Date) -> Result<(), RuleError> {
+    pub(super) fn end_day(
+        &mut self,
+        agreement: &LoanAgreement,
+        day: Date,
+    ) -> Result<(), RuleError> {
         let to = tomorrow(day)?;
         for due in self.dues.iter_mut().filter(|due| due.payable <= day) {
             if !due.is_open() {
                 due.in_grace = Interest::ZERO;
                 continue;
             }
-            let cost = agreement.penalty.penalty(&due.arrears(), agreement.terms.rate, day, to)?;
+            let cost = agreement
+                .penalty
+                .penalty(&due.arrears(), agreement.terms.rate, day, to)?;
             let cost = cost.on_principal.plus(cost.on_interest)?;
             let chargeable = agreement.penalty.applies(due.payable, day);
-            let sum = if chargeable { &mut self.penalty } else { &mut due.in_grace };
+            let sum = if chargeable {
+                &mut self.penalty
+            } else {
+                &mut due.in_grace
+            };
             *sum = sum.plus(cost)?;
         }
         self.until = to;
@@ -454,20 +582,38 @@ impl LoanState {
     }
 
     /// Returns cumulative accrued interest at the end of `day`.
-    fn earned(&self, agreement: &LoanAgreement, day: Date, posted: &PostedRates) -> Result<i64, RuleError> {
+    fn earned(
+        &self,
+        agreement: &LoanAgreement,
+        day: Date,
+        posted: &PostedRates,
+    ) -> Result<i64, RuleError> {
         let sum = |sum: i64, minor: i64| sum.checked_add(minor).ok_or(RuleError::OutOfRange);
         let (Some(terms), Some(drawn)) = (&agreement.credit, &self.credit) else {
-            return self.dues.iter().try_fold(0, |all, due| sum(all, due.earned(day)?));
+            return self
+                .dues
+                .iter()
+                .try_fold(0, |all, due| sum(all, due.earned(day)?));
         };
         // Billed interest is fully accrued.
-        let billed = self.dues.iter().try_fold(0, |all, due| sum(all, due.instalment.interest_minor))?;
+        let billed = self
+            .dues
+            .iter()
+            .try_fold(0, |all, due| sum(all, due.instalment.interest_minor))?;
         let resolved = terms.interest.resolve_rates(
             posted,
-            Opening { on: day, months: None, carried_minor: 0 },
+            Opening {
+                on: day,
+                months: None,
+                carried_minor: 0,
+            },
             day,
             day,
         )?;
-        sum(billed, drawn.accrual.value(day, &resolved)?.rounded()?.max(0))
+        sum(
+            billed,
+            drawn.accrual.value(day, &resolved)?.rounded()?.max(0),
+        )
     }
 
     /// Classifies the loan and updates its cumulative income and provision.
@@ -481,14 +627,22 @@ impl LoanState {
         let overdue = self.days_overdue(day);
         self.class = risk.classes.class(overdue);
         let mut paid = self.dues.iter().map(|due| due.interest_paid_minor);
-        let interest_paid = paid.try_fold(0_i64, i64::checked_add).ok_or(RuleError::OutOfRange)?;
+        let interest_paid = paid
+            .try_fold(0_i64, i64::checked_add)
+            .ok_or(RuleError::OutOfRange)?;
         let (mut interest, mut penalty) = (interest_paid, self.penalty_paid_minor);
         if overdue <= risk.suspended_after_days {
             interest = interest.max(self.earned(agreement, day, posted)?);
             penalty = penalty.max(self.penalty.rounded()?);
         }
-        let provision_minor = risk.provisions.provision(self.class, self.outstanding_minor()?)?;
-        self.booked = PostedTotals { interest_minor: interest, penalty_minor: penalty, provision_minor };
+        let provision_minor = risk
+            .provisions
+            .provision(self.class, self.outstanding_minor()?)?;
+        self.booked = PostedTotals {
+            interest_minor: interest,
+            penalty_minor: penalty,
+            provision_minor,
+        };
         Ok(())
     }
 }

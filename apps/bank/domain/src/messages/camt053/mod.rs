@@ -42,7 +42,11 @@ pub struct TransactionCode {
 impl TransactionCode {
     /// A code from its three parts.
     pub fn new(domain: &str, family: &str, subfamily: &str) -> Self {
-        Self { domain: domain.into(), family: family.into(), subfamily: subfamily.into() }
+        Self {
+            domain: domain.into(),
+            family: family.into(),
+            subfamily: subfamily.into(),
+        }
     }
 }
 
@@ -136,18 +140,26 @@ impl Statement {
     /// Checks that opening balance plus entries equals closing balance, in one currency.
     fn check_balance(&self, path: &str) -> Result<(), MessageError> {
         let currency = self.opening.amount.currency;
-        let violation =
-            |code, detail| MessageError { path: path.to_owned(), code, detail, scope: Scope::Message };
+        let violation = |code, detail| MessageError {
+            path: path.to_owned(),
+            code,
+            detail,
+            scope: Scope::Message,
+        };
         let amounts = self.entries.iter().map(|entry| entry.amount);
         let of_account = self.account.currency.unwrap_or(currency);
-        let others = amounts.clone().chain([self.closing.amount]).map(|amount| amount.currency);
+        let others = amounts
+            .clone()
+            .chain([self.closing.amount])
+            .map(|amount| amount.currency);
         if let Some(other) = others.chain([of_account]).find(|other| *other != currency) {
             let detail = format!("a {currency} statement contains {other}");
             return Err(violation(MessageErrorCode::CurrencyMixed, detail));
         }
         // Use 128 bits because intermediate sums can overflow.
         let entries: i128 = amounts.map(|amount| i128::from(amount.minor)).sum();
-        if i128::from(self.opening.amount.minor) + entries != i128::from(self.closing.amount.minor) {
+        if i128::from(self.opening.amount.minor) + entries != i128::from(self.closing.amount.minor)
+        {
             let detail = format!(
                 "opening balance {} plus {} entries does not equal closing balance {}",
                 self.opening.amount,

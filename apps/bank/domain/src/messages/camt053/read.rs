@@ -3,7 +3,9 @@
 use jiff::civil::Date;
 
 use super::summary::Summary;
-use super::{Balance, Details, Entry, NAMESPACE, SCHEMA, Statement, Statements, TransactionCode, path_of};
+use super::{
+    Balance, Details, Entry, NAMESPACE, SCHEMA, Statement, Statements, TransactionCode, path_of,
+};
 use crate::messages::common::{
     Account, Agent, CodeChoice, Party, Remittance, missing_element, optional_date, optional_text,
     parse_document, required, required_date_time, required_money, required_text,
@@ -24,7 +26,10 @@ pub fn read(bytes: &[u8]) -> Result<Statements, MessageErrors> {
         let statement = read_statement(element)?;
         statement.check_balance(&path_of(n))?;
         let summary = Summary::of(&statement.entries);
-        if element.child("TxsSummry").is_some_and(|declared| !summary.matches(declared)) {
+        if element
+            .child("TxsSummry")
+            .is_some_and(|declared| !summary.matches(declared))
+        {
             let path = format!("{}/TxsSummry", path_of(n));
             let detail = "the summary does not match the entries".into();
             return Err(MessageError {
@@ -47,7 +52,9 @@ pub fn read(bytes: &[u8]) -> Result<Statements, MessageErrors> {
 fn read_signed(element: &Element) -> Result<Money, MessageError> {
     let amount = required_money(element, "Amt")?;
     if element.text_at(&["CdtDbtInd"]) == Some("DBIT") {
-        amount.checked_neg().map_err(|_| missing_element(element, "Amt"))
+        amount
+            .checked_neg()
+            .map_err(|_| missing_element(element, "Amt"))
     } else {
         Ok(amount)
     }
@@ -60,32 +67,49 @@ fn read_day(element: &Element, name: &str) -> Result<Date, MessageError> {
 fn read_statement(element: &Element) -> Result<Statement, MessageError> {
     let account = required(element, "Acct")?;
     let balance = |code: &str| {
-        let mut found =
-            element.children_named("Bal").filter(|bal| bal.text_at(&["Tp", "CdOrPrtry", "Cd"]) == Some(code));
+        let mut found = element
+            .children_named("Bal")
+            .filter(|bal| bal.text_at(&["Tp", "CdOrPrtry", "Cd"]) == Some(code));
         match (found.next(), found.next()) {
-            (Some(found), None) => Ok(Balance { amount: read_signed(found)?, day: read_day(found, "Dt")? }),
+            (Some(found), None) => Ok(Balance {
+                amount: read_signed(found)?,
+                day: read_day(found, "Dt")?,
+            }),
             _ => Err(missing_element(element, &format!("Bal with {code}, once"))),
         }
     };
-    let period =
-        |period: &Element| Ok((required_date_time(period, "FrDtTm")?, required_date_time(period, "ToDtTm")?));
+    let period = |period: &Element| {
+        Ok((
+            required_date_time(period, "FrDtTm")?,
+            required_date_time(period, "ToDtTm")?,
+        ))
+    };
     Ok(Statement {
         id: required_text(element, "Id")?,
-        sequence: element.text_at(&["ElctrncSeqNb"]).and_then(|text| text.parse().ok()),
-        created: element.text_at(&["CreDtTm"]).and_then(|text| text.parse().ok()),
+        sequence: element
+            .text_at(&["ElctrncSeqNb"])
+            .and_then(|text| text.parse().ok()),
+        created: element
+            .text_at(&["CreDtTm"])
+            .and_then(|text| text.parse().ok()),
         period: element.child("FrToDt").map(period).transpose()?,
         account: Account::read(account)?,
         owner: account.child("Ownr").map(Party::read).transpose()?,
         servicer: account.child("Svcr").map(Agent::read).transpose()?,
         opening: balance("OPBD")?,
         closing: balance("CLBD")?,
-        entries: element.children_named("Ntry").map(read_entry).collect::<Result<_, _>>()?,
+        entries: element
+            .children_named("Ntry")
+            .map(read_entry)
+            .collect::<Result<_, _>>()?,
     })
 }
 
 fn read_entry(element: &Element) -> Result<Entry, MessageError> {
     let amount = read_signed(element)?;
-    let details = element.child("NtryDtls").and_then(|details| details.child("TxDtls"));
+    let details = element
+        .child("NtryDtls")
+        .and_then(|details| details.child("TxDtls"));
     if let Some(details) = details
         && read_signed(details)? != amount
     {
@@ -101,7 +125,9 @@ fn read_entry(element: &Element) -> Result<Entry, MessageError> {
     Ok(Entry {
         reference: optional_text(element, "NtryRef"),
         amount,
-        reversal: element.text_at(&["RvslInd"]).is_some_and(|flag| matches!(flag, "true" | "1")),
+        reversal: element
+            .text_at(&["RvslInd"])
+            .is_some_and(|flag| matches!(flag, "true" | "1")),
         booked_on: read_day(element, "BookgDt")?,
         value_on: read_day(element, "ValDt")?,
         servicer_reference: optional_text(element, "AcctSvcrRef"),
@@ -122,7 +148,12 @@ fn read_details(element: &Element) -> Result<Details, MessageError> {
         let party = parties.and_then(|parties| parties.child(name)?.child("Pty"));
         party.map(Party::read).transpose()
     };
-    let account = |name: &str| parties.and_then(|parties| parties.child(name)).map(Account::read).transpose();
+    let account = |name: &str| {
+        parties
+            .and_then(|parties| parties.child(name))
+            .map(Account::read)
+            .transpose()
+    };
     Ok(Details {
         instruction_id: id("InstrId"),
         end_to_end_id: id("EndToEndId"),

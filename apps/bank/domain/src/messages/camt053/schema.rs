@@ -38,7 +38,10 @@ const STATEMENT: Content = Content::Sequence(&[
     unsupported("RptgSeq"),
     unsupported("LglSeqNb"),
     optional("CreDtTm", DATE_TIME),
-    optional("FrToDt", Content::Sequence(&[one("FrDtTm", DATE_TIME), one("ToDtTm", DATE_TIME)])),
+    optional(
+        "FrToDt",
+        Content::Sequence(&[one("FrDtTm", DATE_TIME), one("ToDtTm", DATE_TIME)]),
+    ),
     unsupported("CpyDplctInd"),
     unsupported("RptgSrc"),
     one("Acct", OWNED_ACCOUNT),
@@ -66,7 +69,10 @@ const BALANCE: Content = Content::Sequence(&[
     one(
         "Tp",
         Content::Sequence(&[
-            one("CdOrPrtry", Content::Choice(&[one("Cd", value(Value::Code(&["OPBD", "CLBD"])))])),
+            one(
+                "CdOrPrtry",
+                Content::Choice(&[one("Cd", value(Value::Code(&["OPBD", "CLBD"])))]),
+            ),
             unsupported("SubTp"),
         ]),
     ),
@@ -88,7 +94,10 @@ const SUMMARY: Content = Content::Sequence(&[
         Content::Sequence(&[
             optional("NbOfNtries", COUNT),
             optional("Sum", SUM),
-            optional("TtlNetNtry", Content::Sequence(&[one("Amt", SUM), one("CdtDbtInd", DIRECTION)])),
+            optional(
+                "TtlNetNtry",
+                Content::Sequence(&[one("Amt", SUM), one("CdtDbtInd", DIRECTION)]),
+            ),
         ]),
     ),
     optional("TtlCdtNtries", COUNT_AND_SUM),
@@ -96,7 +105,8 @@ const SUMMARY: Content = Content::Sequence(&[
     unsupported("TtlNtriesPerBkTxCd"),
 ]);
 
-const COUNT_AND_SUM: Content = Content::Sequence(&[optional("NbOfNtries", COUNT), optional("Sum", SUM)]);
+const COUNT_AND_SUM: Content =
+    Content::Sequence(&[optional("NbOfNtries", COUNT), optional("Sum", SUM)]);
 
 /// `ReportEntry10`.
 const ENTRY: Content = Content::Sequence(&[
@@ -104,7 +114,10 @@ const ENTRY: Content = Content::Sequence(&[
     one("Amt", ANY_AMOUNT),
     one("CdtDbtInd", DIRECTION),
     optional("RvslInd", value(Value::Flag)),
-    one("Sts", Content::Choice(&[one("Cd", value(Value::Code(&["BOOK"])))])),
+    one(
+        "Sts",
+        Content::Choice(&[one("Cd", value(Value::Code(&["BOOK"])))]),
+    ),
     one("BookgDt", DAY_ONLY),
     one("ValDt", DAY_ONLY),
     optional("AcctSvcrRef", ID),
@@ -117,7 +130,10 @@ const ENTRY: Content = Content::Sequence(&[
     unsupported("TechInptChanl"),
     unsupported("Intrst"),
     unsupported("CardTx"),
-    optional("NtryDtls", Content::Sequence(&[unsupported("Btch"), one("TxDtls", DETAILS)])),
+    optional(
+        "NtryDtls",
+        Content::Sequence(&[unsupported("Btch"), one("TxDtls", DETAILS)]),
+    ),
     optional("AddtlNtryInf", text(500)),
 ]);
 

@@ -41,35 +41,55 @@ impl Summary {
 
     /// True if every declared total is numerically equal to the computed one.
     pub(super) fn matches(&self, declared: &Element) -> bool {
-        let groups = [("TtlNtries", self.all), ("TtlCdtNtries", self.credits), ("TtlDbtNtries", self.debits)];
-        let groups =
-            groups.iter().all(|(name, totals)| declared.child(name).is_none_or(|s| totals.matches(s)));
-        let net = declared.child("TtlNtries").and_then(|all| all.child("TtlNetNtry"));
+        let groups = [
+            ("TtlNtries", self.all),
+            ("TtlCdtNtries", self.credits),
+            ("TtlDbtNtries", self.debits),
+        ];
+        let groups = groups
+            .iter()
+            .all(|(name, totals)| declared.child(name).is_none_or(|s| totals.matches(s)));
+        let net = declared
+            .child("TtlNtries")
+            .and_then(|all| all.child("TtlNetNtry"));
         groups && net.is_none_or(|net| self.matches_net(net))
     }
 
     fn matches_net(&self, declared: &Element) -> bool {
-        let Some(amount) = declared.text_at(&["Amt"]).and_then(ExactDecimal::parse) else { return false };
+        let Some(amount) = declared.text_at(&["Amt"]).and_then(ExactDecimal::parse) else {
+            return false;
+        };
         let debit = declared.text_at(&["CdtDbtInd"]) == Some("DBIT");
         self.net.is_some_and(|net| {
-            net.magnitude() == amount && (net == ExactDecimal::ZERO || debit == (net.magnitude() != net))
+            net.magnitude() == amount
+                && (net == ExactDecimal::ZERO || debit == (net.magnitude() != net))
         })
     }
 }
 
 impl EntryTotals {
     fn of<'a>(entries: impl Iterator<Item = &'a Entry> + Clone) -> Self {
-        let sum = add(entries.clone().map(|entry| ExactDecimal::of(entry.amount).magnitude()));
-        Self { count: entries.count() as u64, sum }
+        let sum = add(entries
+            .clone()
+            .map(|entry| ExactDecimal::of(entry.amount).magnitude()));
+        Self {
+            count: entries.count() as u64,
+            sum,
+        }
     }
 
     fn write(self, name: &str) -> Element {
         let sum = self.sum.filter(|sum| sum.is_decimal_number());
-        ElementBuilder::new(name).text("NbOfNtries", self.count).optional_text("Sum", sum).build()
+        ElementBuilder::new(name)
+            .text("NbOfNtries", self.count)
+            .optional_text("Sum", sum)
+            .build()
     }
 
     fn matches(self, declared: &Element) -> bool {
-        let count = declared.text_at(&["NbOfNtries"]).is_none_or(|text| text.parse() == Ok(self.count));
+        let count = declared
+            .text_at(&["NbOfNtries"])
+            .is_none_or(|text| text.parse() == Ok(self.count));
         let sum = declared.text_at(&["Sum"]).is_none_or(|text| {
             let declared = ExactDecimal::parse(text);
             declared.is_some() && declared == self.sum

@@ -26,7 +26,9 @@ pub fn write(message: &Statements) -> Result<Vec<u8>, MessageErrors> {
 
 /// `Amt` without sign and `CdtDbtInd`.
 fn signed(build: ElementBuilder, amount: Money) -> Result<ElementBuilder, MessageError> {
-    Ok(build.money("Amt", magnitude(amount)?).text("CdtDbtInd", direction(amount)))
+    Ok(build
+        .money("Amt", magnitude(amount)?)
+        .text("CdtDbtInd", direction(amount)))
 }
 
 fn magnitude(amount: Money) -> Result<Money, MessageError> {
@@ -46,15 +48,27 @@ fn direction(amount: Money) -> &'static str {
 }
 
 fn write_statement(statement: &Statement) -> Result<Element, MessageError> {
-    let period = statement
-        .period
-        .map(|(from, to)| ElementBuilder::new("FrToDt").text("FrDtTm", from).text("ToDtTm", to).build());
+    let period = statement.period.map(|(from, to)| {
+        ElementBuilder::new("FrToDt")
+            .text("FrDtTm", from)
+            .text("ToDtTm", to)
+            .build()
+    });
     let account = ElementBuilder::new("Acct")
         .extend(statement.account.parts())
         .optional(statement.owner.as_ref().map(|owner| owner.write("Ownr")))
-        .optional(statement.servicer.as_ref().map(|servicer| servicer.write("Svcr")))
+        .optional(
+            statement
+                .servicer
+                .as_ref()
+                .map(|servicer| servicer.write("Svcr")),
+        )
         .build();
-    let entries = statement.entries.iter().map(write_entry).collect::<Result<Vec<_>, _>>()?;
+    let entries = statement
+        .entries
+        .iter()
+        .map(write_entry)
+        .collect::<Result<Vec<_>, _>>()?;
     Ok(ElementBuilder::new("Stmt")
         .text("Id", &statement.id)
         .optional_text("ElctrncSeqNb", statement.sequence)
@@ -71,7 +85,9 @@ fn write_statement(statement: &Statement) -> Result<Element, MessageError> {
 fn write_balance(code: &str, balance: Balance) -> Result<Element, MessageError> {
     let kind = Element::with("CdOrPrtry", vec![Element::leaf("Cd", code)]);
     let build = ElementBuilder::new("Bal").push(Element::with("Tp", vec![kind]));
-    Ok(signed(build, balance.amount)?.push(day("Dt", balance.day)).build())
+    Ok(signed(build, balance.amount)?
+        .push(day("Dt", balance.day))
+        .build())
 }
 
 fn day(name: &str, day: Date) -> Element {
@@ -88,17 +104,24 @@ fn write_entry(entry: &Entry) -> Result<Element, MessageError> {
                 .build(),
         )
         .build();
-    let details = entry.details.as_ref().map(|details| write_details(details, entry.amount)).transpose()?;
-    Ok(signed(ElementBuilder::new("Ntry").optional_text("NtryRef", entry.reference.as_ref()), entry.amount)?
-        .optional_text("RvslInd", entry.reversal.then_some(true))
-        .push(Element::with("Sts", vec![Element::leaf("Cd", "BOOK")]))
-        .push(day("BookgDt", entry.booked_on))
-        .push(day("ValDt", entry.value_on))
-        .optional_text("AcctSvcrRef", entry.servicer_reference.as_ref())
-        .push(Element::with("BkTxCd", vec![code]))
-        .optional(details.map(|details| Element::with("NtryDtls", vec![details])))
-        .optional_text("AddtlNtryInf", entry.info.as_ref())
-        .build())
+    let details = entry
+        .details
+        .as_ref()
+        .map(|details| write_details(details, entry.amount))
+        .transpose()?;
+    Ok(signed(
+        ElementBuilder::new("Ntry").optional_text("NtryRef", entry.reference.as_ref()),
+        entry.amount,
+    )?
+    .optional_text("RvslInd", entry.reversal.then_some(true))
+    .push(Element::with("Sts", vec![Element::leaf("Cd", "BOOK")]))
+    .push(day("BookgDt", entry.booked_on))
+    .push(day("ValDt", entry.value_on))
+    .optional_text("AcctSvcrRef", entry.servicer_reference.as_ref())
+    .push(Element::with("BkTxCd", vec![code]))
+    .optional(details.map(|details| Element::with("NtryDtls", vec![details])))
+    .optional_text("AddtlNtryInf", entry.info.as_ref())
+    .build())
 }
 
 fn write_details(details: &Details, amount: Money) -> Result<Element, MessageError> {
@@ -108,19 +131,33 @@ fn write_details(details: &Details, amount: Money) -> Result<Element, MessageErr
         .optional_text("UETR", details.uetr.as_ref())
         .optional_text("TxId", details.transaction_id.as_ref())
         .build_non_empty();
-    let party =
-        |name: &str, party: Option<&Party>| party.map(|party| Element::with(name, vec![party.write("Pty")]));
-    let account = |name: &str, account: Option<&Account>| account.map(|account| account.write(name));
+    let party = |name: &str, party: Option<&Party>| {
+        party.map(|party| Element::with(name, vec![party.write("Pty")]))
+    };
+    let account =
+        |name: &str, account: Option<&Account>| account.map(|account| account.write(name));
     let parties = ElementBuilder::new("RltdPties")
         .optional(party("Dbtr", details.debtor.as_ref()))
         .optional(account("DbtrAcct", details.debtor_account.as_ref()))
         .optional(party("Cdtr", details.creditor.as_ref()))
         .optional(account("CdtrAcct", details.creditor_account.as_ref()))
         .build_non_empty();
-    Ok(signed(ElementBuilder::new("TxDtls").optional(references), amount)?
-        .optional(parties)
-        .optional(details.purpose.as_ref().map(|purpose| purpose.write("Purp")))
-        .optional(details.remittance.write())
-        .optional(details.return_reason.as_ref().map(|it| Element::with("RtrInf", vec![it.write("Rsn")])))
-        .build())
+    Ok(
+        signed(ElementBuilder::new("TxDtls").optional(references), amount)?
+            .optional(parties)
+            .optional(
+                details
+                    .purpose
+                    .as_ref()
+                    .map(|purpose| purpose.write("Purp")),
+            )
+            .optional(details.remittance.write())
+            .optional(
+                details
+                    .return_reason
+                    .as_ref()
+                    .map(|it| Element::with("RtrInf", vec![it.write("Rsn")])),
+            )
+            .build(),
+    )
 }

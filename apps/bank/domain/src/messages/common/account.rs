@@ -20,7 +20,14 @@ pub(crate) const ACCOUNT: Content = Content::Sequence(&[
 /// `AccountIdentification4Choice`.
 pub(crate) const ACCOUNT_ID: Content = Content::Choice(&[
     one("IBAN", value(Value::Iban)),
-    one("Othr", Content::Sequence(&[one("Id", text(34)), optional("SchmeNm", CODED), optional("Issr", ID)])),
+    one(
+        "Othr",
+        Content::Sequence(&[
+            one("Id", text(34)),
+            optional("SchmeNm", CODED),
+            optional("Issr", ID),
+        ]),
+    ),
 ]);
 
 /// Account identification.
@@ -42,7 +49,11 @@ pub enum AccountId {
 impl AccountId {
     /// Creates a proprietary identification.
     pub fn proprietary(number: impl Into<String>) -> Self {
-        Self::Other { number: number.into(), scheme: None, issuer: None }
+        Self::Other {
+            number: number.into(),
+            scheme: None,
+            issuer: None,
+        }
     }
 
     /// The IBAN or proprietary number.
@@ -67,7 +78,11 @@ impl AccountId {
     pub(crate) fn write(&self) -> Element {
         let inner = match self {
             Self::Iban(number) => Element::leaf("IBAN", number),
-            Self::Other { number, scheme, issuer } => ElementBuilder::new("Othr")
+            Self::Other {
+                number,
+                scheme,
+                issuer,
+            } => ElementBuilder::new("Othr")
                 .text("Id", number)
                 .optional(scheme.as_ref().map(|scheme| scheme.write("SchmeNm")))
                 .optional_text("Issr", issuer.as_ref())
@@ -82,7 +97,11 @@ impl fmt::Debug for AccountId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let number: Vec<char> = self.number().chars().collect();
         let shown: String = number[number.len().saturating_sub(4)..].iter().collect();
-        write!(f, "AccountId(*{})", if number.len() > 8 { &shown } else { "" })
+        write!(
+            f,
+            "AccountId(*{})",
+            if number.len() > 8 { &shown } else { "" }
+        )
     }
 }
 
@@ -102,7 +121,12 @@ pub struct Account {
 impl Account {
     /// Creates an account with a proprietary number.
     pub fn proprietary(number: impl Into<String>) -> Self {
-        Self { id: AccountId::proprietary(number), kind: None, currency: None, name: None }
+        Self {
+            id: AccountId::proprietary(number),
+            kind: None,
+            currency: None,
+            name: None,
+        }
     }
 
     pub(crate) fn read(element: &Element) -> Result<Self, MessageError> {
@@ -116,9 +140,14 @@ impl Account {
 
     pub(crate) fn parts(&self) -> Vec<Element> {
         let kind = self.kind.as_ref().map(|kind| kind.write("Tp"));
-        let currency = self.currency.map(|currency| Element::leaf("Ccy", currency.code()));
+        let currency = self
+            .currency
+            .map(|currency| Element::leaf("Ccy", currency.code()));
         let name = self.name.as_ref().map(|name| Element::leaf("Nm", name));
-        [Some(self.id.write()), kind, currency, name].into_iter().flatten().collect()
+        [Some(self.id.write()), kind, currency, name]
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
     pub(crate) fn write(&self, name: &str) -> Element {

@@ -20,7 +20,10 @@ const INSTITUTION: Content = Content::Sequence(&[
 ]);
 
 const MEMBER: Content = Content::Sequence(&[
-    optional("ClrSysId", Content::Choice(&[one("Cd", value(Value::External(5))), one("Prtry", ID)])),
+    optional(
+        "ClrSysId",
+        Content::Choice(&[one("Cd", value(Value::External(5))), one("Prtry", ID)]),
+    ),
     one("MmbId", ID),
 ]);
 
@@ -76,7 +79,13 @@ impl Agent {
     /// Creates an agent from its 12-digit CNAPS code.
     pub fn cnaps(member: impl Into<String>) -> Self {
         let system = Some(CodeChoice::Code("CNAPS".into()));
-        Self { clearing: Some(ClearingMember { system, member: member.into() }), ..Self::default() }
+        Self {
+            clearing: Some(ClearingMember {
+                system,
+                member: member.into(),
+            }),
+            ..Self::default()
+        }
     }
 
     /// True if the agent has no identifier or name.
@@ -125,7 +134,12 @@ impl Agent {
     pub(crate) fn write(&self, name: &str) -> Element {
         let clearing = self.clearing.as_ref().map(|clearing| {
             ElementBuilder::new("ClrSysMmbId")
-                .optional(clearing.system.as_ref().map(|system| system.write("ClrSysId")))
+                .optional(
+                    clearing
+                        .system
+                        .as_ref()
+                        .map(|system| system.write("ClrSysId")),
+                )
                 .text("MmbId", &clearing.member)
                 .build()
         });
@@ -145,6 +159,9 @@ impl Agent {
                 .optional(branch.address.as_ref().map(Address::write))
                 .build()
         });
-        ElementBuilder::new(name).push(institution).optional(branch).build()
+        ElementBuilder::new(name)
+            .push(institution)
+            .optional(branch)
+            .build()
     }
 }

@@ -42,7 +42,8 @@ pub(crate) const SUM: Content = value(Value::Decimal);
 pub(crate) const AMOUNT: Content = Content::Amount { zero: false };
 
 /// An external code of at most four characters, or proprietary text.
-pub(crate) const CODED: Content = Content::Choice(&[one("Cd", value(Value::External(4))), one("Prtry", ID)]);
+pub(crate) const CODED: Content =
+    Content::Choice(&[one("Cd", value(Value::External(4))), one("Prtry", ID)]);
 
 /// `PaymentTypeInformation26`, for customer messages.
 pub(crate) const PAYMENT_TYPE: Content = Content::Sequence(&[
@@ -62,7 +63,8 @@ pub(crate) const INTERBANK_PAYMENT_TYPE: Content = Content::Sequence(&[
 ]);
 
 const URGENCY: Content = value(Value::Code(&["HIGH", "NORM"]));
-const LOCAL_INSTRUMENT: Content = Content::Choice(&[one("Cd", value(Value::External(35))), one("Prtry", ID)]);
+const LOCAL_INSTRUMENT: Content =
+    Content::Choice(&[one("Cd", value(Value::External(35))), one("Prtry", ID)]);
 
 /// `ChargeBearerType1Code`.
 pub(crate) const BEARER: Content = value(Value::Code(&["DEBT", "CRED", "SHAR", "SLEV"]));
@@ -108,7 +110,12 @@ pub enum ChargeBearer {
 
 impl ChargeBearer {
     /// All variants.
-    pub const ALL: [Self; 4] = [Self::Debtor, Self::Creditor, Self::Shared, Self::ServiceLevel];
+    pub const ALL: [Self; 4] = [
+        Self::Debtor,
+        Self::Creditor,
+        Self::Shared,
+        Self::ServiceLevel,
+    ];
 
     /// The ISO 20022 code.
     pub fn code(self) -> &'static str {
@@ -147,17 +154,39 @@ impl PaymentType {
                 .children_named("SvcLvl")
                 .map(CodeChoice::read)
                 .collect::<Result<_, _>>()?,
-            local_instrument: element.child("LclInstrm").map(CodeChoice::read).transpose()?,
-            category_purpose: element.child("CtgyPurp").map(CodeChoice::read).transpose()?,
+            local_instrument: element
+                .child("LclInstrm")
+                .map(CodeChoice::read)
+                .transpose()?,
+            category_purpose: element
+                .child("CtgyPurp")
+                .map(CodeChoice::read)
+                .transpose()?,
         })
     }
 
     pub(crate) fn write(&self) -> Element {
         ElementBuilder::new("PmtTpInf")
-            .optional_text("InstrPrty", self.urgent.map(|urgent| if urgent { "HIGH" } else { "NORM" }))
-            .extend(self.service_levels.iter().map(|level| level.write("SvcLvl")))
-            .optional(self.local_instrument.as_ref().map(|code| code.write("LclInstrm")))
-            .optional(self.category_purpose.as_ref().map(|code| code.write("CtgyPurp")))
+            .optional_text(
+                "InstrPrty",
+                self.urgent
+                    .map(|urgent| if urgent { "HIGH" } else { "NORM" }),
+            )
+            .extend(
+                self.service_levels
+                    .iter()
+                    .map(|level| level.write("SvcLvl")),
+            )
+            .optional(
+                self.local_instrument
+                    .as_ref()
+                    .map(|code| code.write("LclInstrm")),
+            )
+            .optional(
+                self.category_purpose
+                    .as_ref()
+                    .map(|code| code.write("CtgyPurp")),
+            )
             .build()
     }
 }
@@ -173,7 +202,9 @@ pub(crate) fn missing_element(parent: &Element, name: &str) -> MessageError {
 }
 
 pub(crate) fn required<'a>(parent: &'a Element, name: &str) -> Result<&'a Element, MessageError> {
-    parent.child(name).ok_or_else(|| missing_element(parent, name))
+    parent
+        .child(name)
+        .ok_or_else(|| missing_element(parent, name))
 }
 
 pub(crate) fn required_text(parent: &Element, name: &str) -> Result<String, MessageError> {
@@ -184,12 +215,20 @@ pub(crate) fn optional_text(parent: &Element, name: &str) -> Option<String> {
     parent.child(name).map(|element| element.text.clone())
 }
 
-pub(crate) fn required_date_time(parent: &Element, name: &str) -> Result<IsoDateTime, MessageError> {
-    required(parent, name)?.text.parse().map_err(|_| missing_element(parent, name))
+pub(crate) fn required_date_time(
+    parent: &Element,
+    name: &str,
+) -> Result<IsoDateTime, MessageError> {
+    required(parent, name)?
+        .text
+        .parse()
+        .map_err(|_| missing_element(parent, name))
 }
 
 pub(crate) fn optional_date(parent: &Element, name: &str) -> Option<Date> {
-    parent.text_at(&[name]).and_then(|text| parse_date(text).ok())
+    parent
+        .text_at(&[name])
+        .and_then(|text| parse_date(text).ok())
 }
 
 pub(crate) fn optional_money(parent: &Element, name: &str) -> Option<Money> {
@@ -223,7 +262,10 @@ impl ElementBuilder {
         self
     }
 
-    #[expect(clippy::needless_pass_by_value, reason = "callers have numbers and references alike")]
+    #[expect(
+        clippy::needless_pass_by_value,
+        reason = "callers have numbers and references alike"
+    )]
     pub(crate) fn text(self, name: &str, text: impl ToString) -> Self {
         self.push(Element::leaf(name, text.to_string()))
     }
@@ -298,7 +340,13 @@ fn check_counts(root: &Element) -> Result<(), MessageErrors> {
 
 fn too_large(detail: String) -> MessageErrors {
     let scope = Scope::Message;
-    MessageError { path: "/Document".into(), code: MessageErrorCode::XmlTooLarge, detail, scope }.into()
+    MessageError {
+        path: "/Document".into(),
+        code: MessageErrorCode::XmlTooLarge,
+        detail,
+        scope,
+    }
+    .into()
 }
 
 /// Serializes a message after applying the same schema, cross-element and size checks as the parser.
@@ -308,7 +356,10 @@ pub(crate) fn write_document(
     body: Element,
     rules: impl FnOnce(&Element, &mut Validation),
 ) -> Result<Vec<u8>, MessageErrors> {
-    let document = Document { namespace: namespace.into(), root: Element::with("Document", vec![body]) };
+    let document = Document {
+        namespace: namespace.into(),
+        root: Element::with("Document", vec![body]),
+    };
     check_counts(&document.root)?;
     let mut validation = crate::messages::schema::check(&document.root, schema);
     if let Some(body) = document.root.children.first() {
@@ -317,11 +368,16 @@ pub(crate) fn write_document(
     validation.into_result()?;
     let elements = document.root.size();
     if elements > ELEMENTS_MAX {
-        return Err(too_large(format!("{elements} elements exceed the limit of {ELEMENTS_MAX}")));
+        return Err(too_large(format!(
+            "{elements} elements exceed the limit of {ELEMENTS_MAX}"
+        )));
     }
     let bytes = crate::messages::xml::write(&document);
     if bytes.len() > BYTES_MAX {
-        return Err(too_large(format!("{} bytes exceed the limit of {BYTES_MAX}", bytes.len())));
+        return Err(too_large(format!(
+            "{} bytes exceed the limit of {BYTES_MAX}",
+            bytes.len()
+        )));
     }
     Ok(bytes)
 }

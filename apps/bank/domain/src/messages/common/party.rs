@@ -4,14 +4,19 @@ use std::fmt;
 
 use super::{CODED, CodeChoice, ElementBuilder, ID, required_text};
 use crate::messages::error::MessageError;
-use crate::messages::schema::{Content, Value, ignored, one, optional, text, up_to, value, zero_or_more};
+use crate::messages::schema::{
+    Content, Value, ignored, one, optional, text, up_to, value, zero_or_more,
+};
 use crate::messages::xml::Element;
 
 /// `PartyIdentification135`.
 pub(crate) const PARTY: Content = Content::Sequence(&[
     optional("Nm", text(140)),
     optional("PstlAdr", ADDRESS),
-    optional("Id", Content::Choice(&[one("OrgId", ORGANISATION), one("PrvtId", PERSON)])),
+    optional(
+        "Id",
+        Content::Choice(&[one("OrgId", ORGANISATION), one("PrvtId", PERSON)]),
+    ),
     optional("CtryOfRes", value(Value::Country)),
     ignored("CtctDtls"),
 ]);
@@ -22,10 +27,14 @@ const ORGANISATION: Content = Content::Sequence(&[
     zero_or_more("Othr", OTHER),
 ]);
 
-const PERSON: Content = Content::Sequence(&[ignored("DtAndPlcOfBirth"), zero_or_more("Othr", OTHER)]);
+const PERSON: Content =
+    Content::Sequence(&[ignored("DtAndPlcOfBirth"), zero_or_more("Othr", OTHER)]);
 
-pub(super) const OTHER: Content =
-    Content::Sequence(&[one("Id", ID), optional("SchmeNm", CODED), optional("Issr", ID)]);
+pub(super) const OTHER: Content = Content::Sequence(&[
+    one("Id", ID),
+    optional("SchmeNm", CODED),
+    optional("Issr", ID),
+]);
 
 /// `PostalAddress24`.
 pub(super) const ADDRESS: Content = Content::Sequence(&[
@@ -133,14 +142,21 @@ pub struct Address {
 impl Address {
     pub(super) fn read(element: &Element) -> Self {
         let line = |child: &Element| {
-            let kind = AddressLine::ALL.into_iter().find(|kind| kind.element() == &*child.name)?;
+            let kind = AddressLine::ALL
+                .into_iter()
+                .find(|kind| kind.element() == &*child.name)?;
             Some((kind, child.text.clone()))
         };
-        Self { lines: element.children.iter().filter_map(line).collect() }
+        Self {
+            lines: element.children.iter().filter_map(line).collect(),
+        }
     }
 
     pub(super) fn write(&self) -> Element {
-        let lines = self.lines.iter().map(|(kind, text)| Element::leaf(kind.element(), text));
+        let lines = self
+            .lines
+            .iter()
+            .map(|(kind, text)| Element::leaf(kind.element(), text));
         ElementBuilder::new("PstlAdr").extend(lines).build()
     }
 }
@@ -160,7 +176,11 @@ pub struct OtherId {
 impl fmt::Debug for OtherId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let length = self.id.chars().count();
-        write!(f, "OtherId({length} characters, {:?}, {:?})", self.scheme, self.issuer)
+        write!(
+            f,
+            "OtherId({length} characters, {:?}, {:?})",
+            self.scheme, self.issuer
+        )
     }
 }
 
@@ -204,7 +224,10 @@ pub enum PartyId {
 impl PartyId {
     fn read(element: &Element) -> Result<Option<Self>, MessageError> {
         let others = |element: &Element| {
-            element.children_named("Othr").map(OtherId::read).collect::<Result<Vec<_>, _>>()
+            element
+                .children_named("Othr")
+                .map(OtherId::read)
+                .collect::<Result<Vec<_>, _>>()
         };
         if let Some(organisation) = element.child("OrgId") {
             return Ok(Some(Self::Organisation {
@@ -247,14 +270,21 @@ pub struct Party {
 impl Party {
     /// A party by its name.
     pub fn named(name: impl Into<String>) -> Self {
-        Self { name: Some(name.into()), ..Self::default() }
+        Self {
+            name: Some(name.into()),
+            ..Self::default()
+        }
     }
 
     pub(crate) fn read(element: &Element) -> Result<Self, MessageError> {
         Ok(Self {
             name: super::optional_text(element, "Nm"),
             address: element.child("PstlAdr").map(Address::read),
-            id: element.child("Id").map(PartyId::read).transpose()?.flatten(),
+            id: element
+                .child("Id")
+                .map(PartyId::read)
+                .transpose()?
+                .flatten(),
             country_of_residence: super::optional_text(element, "CtryOfRes"),
         })
     }

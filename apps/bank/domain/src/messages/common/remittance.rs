@@ -25,8 +25,14 @@ pub struct Remittance {
 impl Remittance {
     /// One line, or none if the text is blank.
     pub fn line(text: &str) -> Self {
-        let lines = Some(text.to_owned()).filter(|text| !text.trim().is_empty()).into_iter().collect();
-        Self { lines, references: Vec::new() }
+        let lines = Some(text.to_owned())
+            .filter(|text| !text.trim().is_empty())
+            .into_iter()
+            .collect();
+        Self {
+            lines,
+            references: Vec::new(),
+        }
     }
 
     /// True if there is no information.
@@ -35,32 +41,51 @@ impl Remittance {
     }
 
     pub(crate) fn read(parent: &Element) -> Self {
-        let Some(element) = parent.child("RmtInf") else { return Self::default() };
-        let mut lines: Vec<String> = element.children_named("Ustrd").map(|line| line.text.clone()).collect();
+        let Some(element) = parent.child("RmtInf") else {
+            return Self::default();
+        };
+        let mut lines: Vec<String> = element
+            .children_named("Ustrd")
+            .map(|line| line.text.clone())
+            .collect();
         let mut references = Vec::new();
         for structured in element.children_named("Strd") {
             let reference = structured.text_at(&["CdtrRefInf", "Ref"]);
-            let reference = reference.filter(|it| Value::Text(REFERENCE_CHARS_MAX).check(it).is_ok());
+            let reference =
+                reference.filter(|it| Value::Text(REFERENCE_CHARS_MAX).check(it).is_ok());
             references.extend(reference.map(str::to_owned));
             let mut values = Vec::new();
-            for child in
-                structured.children.iter().filter(|it| reference.is_none() || &*it.name != "CdtrRefInf")
+            for child in structured
+                .children
+                .iter()
+                .filter(|it| reference.is_none() || &*it.name != "CdtrRefInf")
             {
                 collect_values(child, &mut values);
             }
             let text: Vec<char> = values.join(" ").chars().collect();
             lines.extend(
-                text.chunks(LINE_CHARS_MAX).map(String::from_iter).filter(|it| !it.trim().is_empty()),
+                text.chunks(LINE_CHARS_MAX)
+                    .map(String::from_iter)
+                    .filter(|it| !it.trim().is_empty()),
             );
         }
         Self { lines, references }
     }
 
     pub(crate) fn write(&self) -> Option<Element> {
-        let structured =
-            |text| Element::with("Strd", vec![Element::with("CdtrRefInf", vec![Element::leaf("Ref", text)])]);
+        let structured = |text| {
+            Element::with(
+                "Strd",
+                vec![Element::with(
+                    "CdtrRefInf",
+                    vec![Element::leaf("Ref", text)],
+                )],
+            )
+        };
         let lines = self.lines.iter().map(|line| Element::leaf("Ustrd", line));
-        let children = lines.chain(self.references.iter().map(structured)).collect();
+        let children = lines
+            .chain(self.references.iter().map(structured))
+            .collect();
         (!self.is_empty()).then(|| Element::with("RmtInf", children))
     }
 }
@@ -68,5 +93,8 @@ impl Remittance {
 fn collect_values<'a>(element: &'a Element, values: &mut Vec<&'a str>) {
     values.extend(Some(element.text.trim()).filter(|text| !text.is_empty()));
     values.extend(element.currency.as_deref());
-    element.children.iter().for_each(|child| collect_values(child, values));
+    element
+        .children
+        .iter()
+        .for_each(|child| collect_values(child, values));
 }

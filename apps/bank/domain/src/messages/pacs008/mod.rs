@@ -7,7 +7,9 @@ mod write;
 
 use jiff::civil::Date;
 
-use crate::messages::common::{Account, Agent, ChargeBearer, CodeChoice, Party, PaymentType, Remittance};
+use crate::messages::common::{
+    Account, Agent, ChargeBearer, CodeChoice, Party, PaymentType, Remittance,
+};
 use crate::messages::date_time::IsoDateTime;
 use crate::messages::error::MessageErrors;
 use crate::money::Money;
@@ -34,7 +36,11 @@ pub enum Method {
 
 impl Method {
     /// All variants.
-    pub const ALL: [Self; 3] = [Self::InstructedAgent, Self::InstructingAgent, Self::Clearing];
+    pub const ALL: [Self; 3] = [
+        Self::InstructedAgent,
+        Self::InstructingAgent,
+        Self::Clearing,
+    ];
 
     /// The ISO 20022 code.
     pub fn code(self) -> &'static str {

@@ -1,11 +1,14 @@
 //! Parser for `pacs.008`.
 
 use super::rules::validate;
-use super::{Charge, Method, NAMESPACE, Priority, RejectedTransfer, SCHEMA, Settlement, Transfer, Transfers};
+use super::{
+    Charge, Method, NAMESPACE, Priority, RejectedTransfer, SCHEMA, Settlement, Transfer, Transfers,
+};
 use crate::messages::DateWindow;
 use crate::messages::common::{
-    Account, Agent, ChargeBearer, CodeChoice, Party, PaymentType, Remittance, optional_date, optional_money,
-    optional_text, parse_document, required, required_date_time, required_money, required_text,
+    Account, Agent, ChargeBearer, CodeChoice, Party, PaymentType, Remittance, optional_date,
+    optional_money, optional_text, parse_document, required, required_date_time, required_money,
+    required_text,
 };
 use crate::messages::error::{MessageError, MessageErrors, Scope};
 use crate::messages::schema::{Validation, check};
@@ -27,7 +30,9 @@ fn message(body: &Element, validation: &mut Validation) -> Result<Transfers, Mes
     let header = required(body, "GrpHdr")?;
     let settlement = required(header, "SttlmInf")?;
     let method = settlement.text_at(&["SttlmMtd"]);
-    let method = Method::ALL.into_iter().find(|known| Some(known.code()) == method);
+    let method = Method::ALL
+        .into_iter()
+        .find(|known| Some(known.code()) == method);
     let (mut transfers, mut rejected) = (Vec::new(), Vec::new());
     for (index, element) in body.children_named("CdtTrfTxInf").enumerate() {
         match validation.take(Scope::Transfer(0, index)) {
@@ -48,11 +53,21 @@ fn message(body: &Element, validation: &mut Validation) -> Result<Transfers, Mes
         message_id: required_text(header, "MsgId")?,
         created: required_date_time(header, "CreDtTm")?,
         settlement: Settlement {
-            method: method.ok_or_else(|| crate::messages::common::missing_element(settlement, "SttlmMtd"))?,
-            account: settlement.child("SttlmAcct").map(Account::read).transpose()?,
-            clearing_system: settlement.child("ClrSys").map(CodeChoice::read).transpose()?,
+            method: method
+                .ok_or_else(|| crate::messages::common::missing_element(settlement, "SttlmMtd"))?,
+            account: settlement
+                .child("SttlmAcct")
+                .map(Account::read)
+                .transpose()?,
+            clearing_system: settlement
+                .child("ClrSys")
+                .map(CodeChoice::read)
+                .transpose()?,
         },
-        payment_type: header.child("PmtTpInf").map(PaymentType::read).transpose()?,
+        payment_type: header
+            .child("PmtTpInf")
+            .map(PaymentType::read)
+            .transpose()?,
         instructing_agent: header.child("InstgAgt").map(Agent::read).transpose()?,
         instructed_agent: header.child("InstdAgt").map(Agent::read).transpose()?,
         transfers,
@@ -68,7 +83,10 @@ fn transfer(element: &Element, header: &Element) -> Result<Transfer, MessageErro
     let settled_on =
         optional_date(element, "IntrBkSttlmDt").or_else(|| optional_date(header, "IntrBkSttlmDt"));
     let charge = |charge: &Element| {
-        Ok(Charge { amount: required_money(charge, "Amt")?, agent: Agent::read(required(charge, "Agt")?)? })
+        Ok(Charge {
+            amount: required_money(charge, "Amt")?,
+            agent: Agent::read(required(charge, "Agt")?)?,
+        })
     };
     let priority = element.text_at(&["SttlmPrty"]);
     Ok(Transfer {
@@ -77,14 +95,24 @@ fn transfer(element: &Element, header: &Element) -> Result<Transfer, MessageErro
         transaction_id: optional_text(id, "TxId"),
         uetr: optional_text(id, "UETR"),
         clearing_reference: optional_text(id, "ClrSysRef"),
-        payment_type: element.child("PmtTpInf").map(PaymentType::read).transpose()?,
+        payment_type: element
+            .child("PmtTpInf")
+            .map(PaymentType::read)
+            .transpose()?,
         amount: required_money(element, "IntrBkSttlmAmt")?,
         settled_on: settled_on.ok_or_else(|| absent("IntrBkSttlmDt"))?,
-        priority: Priority::ALL.into_iter().find(|known| Some(known.code()) == priority),
-        accepted: element.text_at(&["AccptncDtTm"]).and_then(|text| text.parse().ok()),
+        priority: Priority::ALL
+            .into_iter()
+            .find(|known| Some(known.code()) == priority),
+        accepted: element
+            .text_at(&["AccptncDtTm"])
+            .and_then(|text| text.parse().ok()),
         instructed: optional_money(element, "InstdAmt"),
         charge_bearer: ChargeBearer::read(element).ok_or_else(|| absent("ChrgBr"))?,
-        charges: element.children_named("ChrgsInf").map(charge).collect::<Result<_, MessageError>>()?,
+        charges: element
+            .children_named("ChrgsInf")
+            .map(charge)
+            .collect::<Result<_, MessageError>>()?,
         instructing_agent: agent("InstgAgt")?,
         instructed_agent: agent("InstdAgt")?,
         intermediary: agent("IntrmyAgt1")?,

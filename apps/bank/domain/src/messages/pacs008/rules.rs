@@ -14,13 +14,21 @@ const UNIQUE: &[&str] = &["InstrId", "TxId", "UETR"];
 
 /// Validates a message. Dates are checked only if a window is given.
 pub(super) fn validate(body: &Element, window: Option<DateWindow>, validation: &mut Validation) {
-    let Some(header) = body.child("GrpHdr") else { return };
+    let Some(header) = body.child("GrpHdr") else {
+        return;
+    };
     let totals = Totals::of(body.children_named("CdtTrfTxInf"), &["IntrBkSttlmAmt"]);
     let path = format!("{ROOT}/GrpHdr");
     totals.check(header, &path, Scope::Message, validation);
     validate_total(body, header, validation);
     validate_settlement(header, validation);
-    validate_agents(header, &["InstgAgt", "InstdAgt"], &path, Scope::Message, validation);
+    validate_agents(
+        header,
+        &["InstgAgt", "InstdAgt"],
+        &path,
+        Scope::Message,
+        validation,
+    );
     if let Some((code, detail)) =
         optional_date(header, "IntrBkSttlmDt").and_then(|day| window?.check_settlement(day))
     {
@@ -42,9 +50,12 @@ pub(super) fn validate(body: &Element, window: Option<DateWindow>, validation: &
 
 /// `TtlIntrBkSttlmAmt` must equal the sum of the transfers, in the same currency.
 fn validate_total(body: &Element, header: &Element, validation: &mut Validation) {
-    let Some(total) = optional_money(header, "TtlIntrBkSttlmAmt") else { return };
+    let Some(total) = optional_money(header, "TtlIntrBkSttlmAmt") else {
+        return;
+    };
     let amounts = || {
-        body.children_named("CdtTrfTxInf").filter_map(|transfer| optional_money(transfer, "IntrBkSttlmAmt"))
+        body.children_named("CdtTrfTxInf")
+            .filter_map(|transfer| optional_money(transfer, "IntrBkSttlmAmt"))
     };
     let violation = |code, detail| MessageError {
         path: format!("{ROOT}/GrpHdr/TtlIntrBkSttlmAmt"),
@@ -53,7 +64,10 @@ fn validate_total(body: &Element, header: &Element, validation: &mut Validation)
         scope: Scope::Message,
     };
     let is_other = |currency: Currency| currency != total.currency;
-    if let Some(other) = amounts().map(|amount| amount.currency).find(|currency| is_other(*currency)) {
+    if let Some(other) = amounts()
+        .map(|amount| amount.currency)
+        .find(|currency| is_other(*currency))
+    {
         let detail = format!("the total is in {}, a transfer in {other}", total.currency);
         validation.push(violation(MessageErrorCode::CurrencyMixed, detail));
     } else if Money::checked_sum(total.currency, amounts()) != Ok(total) {
@@ -63,7 +77,9 @@ fn validate_total(body: &Element, header: &Element, validation: &mut Validation)
 }
 
 fn validate_settlement(header: &Element, validation: &mut Validation) {
-    let Some(settlement) = header.child("SttlmInf") else { return };
+    let Some(settlement) = header.child("SttlmInf") else {
+        return;
+    };
     if settlement.text_at(&["SttlmMtd"]) == Some("COVE") {
         validation.push(MessageError {
             path: format!("{ROOT}/GrpHdr/SttlmInf/SttlmMtd"),
@@ -98,14 +114,28 @@ fn validate_transfer(
 ) {
     let agents = ["InstgAgt", "InstdAgt", "IntrmyAgt1", "DbtrAgt", "CdtrAgt"];
     validate_agents(transfer, &agents, path, scope, validation);
-    let required: [&[&str]; 4] = [&["Dbtr", "Nm"], &["DbtrAcct"], &["Cdtr", "Nm"], &["CdtrAcct"]];
+    let required: [&[&str]; 4] = [
+        &["Dbtr", "Nm"],
+        &["DbtrAcct"],
+        &["Cdtr", "Nm"],
+        &["CdtrAcct"],
+    ];
     require_elements(transfer, &required, path, scope, validation);
     let mut report = |name: &str, code, detail: String| {
-        validation.push(MessageError { path: format!("{path}/{name}"), code, detail, scope });
+        validation.push(MessageError {
+            path: format!("{path}/{name}"),
+            code,
+            detail,
+            scope,
+        });
     };
     for name in ["InstgAgt", "InstdAgt", "IntrBkSttlmDt", "PmtTpInf"] {
         if transfer.child(name).is_some() && header.child(name).is_some() {
-            report(name, MessageErrorCode::RuleBroken, "already set in the group header".into());
+            report(
+                name,
+                MessageErrorCode::RuleBroken,
+                "already set in the group header".into(),
+            );
         }
     }
     if transfer.child("IntrBkSttlmDt").is_none() && header.child("IntrBkSttlmDt").is_none() {

@@ -1,18 +1,24 @@
 //! Schema definition of `pacs.008.001.08`.
 
 use crate::messages::common::{
-    ACCOUNT, AGENT, AMOUNT, BEARER, CODED, COUNT, DATE, DATE_TIME, ID, INTERBANK_PAYMENT_TYPE, PARTY,
-    REMITTANCE, SUM,
+    ACCOUNT, AGENT, AMOUNT, BEARER, CODED, COUNT, DATE, DATE_TIME, ID, INTERBANK_PAYMENT_TYPE,
+    PARTY, REMITTANCE, SUM,
 };
 use crate::messages::schema::{
     Content, ElementDecl, Value, ignored, one, one_or_more, optional, value, zero_or_more,
 };
 
 /// The message's schema.
-pub const SCHEMA: ElementDecl = one("Document", Content::Sequence(&[one("FIToFICstmrCdtTrf", TRANSFERS)]));
+pub const SCHEMA: ElementDecl = one(
+    "Document",
+    Content::Sequence(&[one("FIToFICstmrCdtTrf", TRANSFERS)]),
+);
 
-const TRANSFERS: Content =
-    Content::Sequence(&[one("GrpHdr", HEADER), one_or_more("CdtTrfTxInf", TRANSFER), ignored("SplmtryData")]);
+const TRANSFERS: Content = Content::Sequence(&[
+    one("GrpHdr", HEADER),
+    one_or_more("CdtTrfTxInf", TRANSFER),
+    ignored("SplmtryData"),
+]);
 
 /// `GroupHeader93`.
 const HEADER: Content = Content::Sequence(&[
@@ -31,9 +37,15 @@ const HEADER: Content = Content::Sequence(&[
 
 /// `SettlementInstruction7`.
 const SETTLEMENT: Content = Content::Sequence(&[
-    one("SttlmMtd", value(Value::Code(&["INDA", "INGA", "CLRG", "COVE"]))),
+    one(
+        "SttlmMtd",
+        value(Value::Code(&["INDA", "INGA", "CLRG", "COVE"])),
+    ),
     optional("SttlmAcct", ACCOUNT),
-    optional("ClrSys", Content::Choice(&[one("Cd", value(Value::External(3))), one("Prtry", ID)])),
+    optional(
+        "ClrSys",
+        Content::Choice(&[one("Cd", value(Value::External(3))), one("Prtry", ID)]),
+    ),
     ignored("InstgRmbrsmntAgt"),
     ignored("InstgRmbrsmntAgtAcct"),
     ignored("InstdRmbrsmntAgt"),
@@ -58,7 +70,10 @@ const TRANSFER: Content = Content::Sequence(&[
     one("ChrgBr", BEARER),
     zero_or_more(
         "ChrgsInf",
-        Content::Sequence(&[one("Amt", Content::Amount { zero: true }), one("Agt", AGENT)]),
+        Content::Sequence(&[
+            one("Amt", Content::Amount { zero: true }),
+            one("Agt", AGENT),
+        ]),
     ),
     ignored("PrvsInstgAgt1"),
     ignored("PrvsInstgAgt1Acct"),

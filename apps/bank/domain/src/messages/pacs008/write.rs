@@ -10,12 +10,27 @@ use crate::messages::xml::Element;
 
 /// Serializes the valid transfers with count and control sum. Applies all validation except date checks.
 pub fn write(message: &Transfers) -> Result<Vec<u8>, MessageErrors> {
-    let amounts: Vec<_> =
-        message.transfers.iter().map(|transfer| ExactDecimal::of(transfer.amount)).collect();
+    let amounts: Vec<_> = message
+        .transfers
+        .iter()
+        .map(|transfer| ExactDecimal::of(transfer.amount))
+        .collect();
     let settlement = ElementBuilder::new("SttlmInf")
         .text("SttlmMtd", message.settlement.method.code())
-        .optional(message.settlement.account.as_ref().map(|account| account.write("SttlmAcct")))
-        .optional(message.settlement.clearing_system.as_ref().map(|system| system.write("ClrSys")))
+        .optional(
+            message
+                .settlement
+                .account
+                .as_ref()
+                .map(|account| account.write("SttlmAcct")),
+        )
+        .optional(
+            message
+                .settlement
+                .clearing_system
+                .as_ref()
+                .map(|system| system.write("ClrSys")),
+        )
         .build();
     let header = ElementBuilder::new("GrpHdr")
         .text("MsgId", &message.message_id)
@@ -24,12 +39,27 @@ pub fn write(message: &Transfers) -> Result<Vec<u8>, MessageErrors> {
         .optional_text("CtrlSum", sum(&amounts))
         .push(settlement)
         .optional(message.payment_type.as_ref().map(PaymentType::write))
-        .optional(message.instructing_agent.as_ref().map(|agent| agent.write("InstgAgt")))
-        .optional(message.instructed_agent.as_ref().map(|agent| agent.write("InstdAgt")))
+        .optional(
+            message
+                .instructing_agent
+                .as_ref()
+                .map(|agent| agent.write("InstgAgt")),
+        )
+        .optional(
+            message
+                .instructed_agent
+                .as_ref()
+                .map(|agent| agent.write("InstdAgt")),
+        )
         .build();
     let transfers = message.transfers.iter().map(write_transfer);
-    let body = ElementBuilder::new("FIToFICstmrCdtTrf").push(header).extend(transfers).build();
-    write_document(NAMESPACE, &SCHEMA, body, |body, validation| validate(body, None, validation))
+    let body = ElementBuilder::new("FIToFICstmrCdtTrf")
+        .push(header)
+        .extend(transfers)
+        .build();
+    write_document(NAMESPACE, &SCHEMA, body, |body, validation| {
+        validate(body, None, validation)
+    })
 }
 
 fn write_transfer(transfer: &Transfer) -> Element {
@@ -41,7 +71,10 @@ fn write_transfer(transfer: &Transfer) -> Element {
         .optional_text("ClrSysRef", transfer.clearing_reference.as_ref())
         .build();
     let charge = |charge: &Charge| {
-        ElementBuilder::new("ChrgsInf").money("Amt", charge.amount).push(charge.agent.write("Agt")).build()
+        ElementBuilder::new("ChrgsInf")
+            .money("Amt", charge.amount)
+            .push(charge.agent.write("Agt"))
+            .build()
     };
     let agent = |name: &str, agent: Option<&Agent>| agent.map(|agent| agent.write(name));
     let party = |name: &str, party: Option<&Party>| party.map(|party| party.write(name));
@@ -67,7 +100,12 @@ fn write_transfer(transfer: &Transfer) -> Element {
         .push(transfer.creditor.write("Cdtr"))
         .push(transfer.creditor_account.write("CdtrAcct"))
         .optional(party("UltmtCdtr", transfer.ultimate_creditor.as_ref()))
-        .optional(transfer.purpose.as_ref().map(|purpose| purpose.write("Purp")))
+        .optional(
+            transfer
+                .purpose
+                .as_ref()
+                .map(|purpose| purpose.write("Purp")),
+        )
         .optional(transfer.remittance.write())
         .build()
 }

@@ -2,8 +2,8 @@
 
 use super::schema::{BANK_SCHEMA, CUSTOMER_SCHEMA};
 use super::{
-    BANK_NAMESPACE, CUSTOMER_NAMESPACE, InstructionStatus, OriginalMessage, Outcome, Reason, Report, Status,
-    TransferStatus,
+    BANK_NAMESPACE, CUSTOMER_NAMESPACE, InstructionStatus, OriginalMessage, Outcome, Reason,
+    Report, Status, TransferStatus,
 };
 use crate::messages::common::{
     ElementBuilder, optional_text, parse_document, required, required_date_time, required_text,
@@ -36,7 +36,10 @@ impl Report {
         if !self.instructions.is_empty() {
             return Err(misplaced("FIToFIPmtStsRpt", "an instruction").into());
         }
-        let body = self.begin("FIToFIPmtStsRpt").extend(self.transfers.iter().map(write_transfer)).build();
+        let body = self
+            .begin("FIToFIPmtStsRpt")
+            .extend(self.transfers.iter().map(write_transfer))
+            .build();
         write_document(BANK_NAMESPACE, &BANK_SCHEMA, body, |_, _| {})
     }
 
@@ -81,7 +84,12 @@ fn write_transfer(transfer: &TransferStatus) -> Element {
 
 /// Reads a `pain.002`.
 pub fn read_pain002(bytes: &[u8]) -> Result<Report, MessageErrors> {
-    read(bytes, CUSTOMER_NAMESPACE, &CUSTOMER_SCHEMA, "CstmrPmtStsRpt")
+    read(
+        bytes,
+        CUSTOMER_NAMESPACE,
+        &CUSTOMER_SCHEMA,
+        "CstmrPmtStsRpt",
+    )
 }
 
 /// Reads a `pacs.002`.
@@ -89,7 +97,12 @@ pub fn read_pacs002(bytes: &[u8]) -> Result<Report, MessageErrors> {
     read(bytes, BANK_NAMESPACE, &BANK_SCHEMA, "FIToFIPmtStsRpt")
 }
 
-fn read(bytes: &[u8], namespace: &str, schema: &ElementDecl, body: &str) -> Result<Report, MessageErrors> {
+fn read(
+    bytes: &[u8],
+    namespace: &str,
+    schema: &ElementDecl,
+    body: &str,
+) -> Result<Report, MessageErrors> {
     let document = parse_document(bytes, &[namespace], schema)?;
     check(&document.root, schema).into_result()?;
     Ok(report(required(&document.root, body)?)?)
@@ -99,7 +112,10 @@ fn report(body: &Element) -> Result<Report, MessageError> {
     let header = required(body, "GrpHdr")?;
     let original = required(body, "OrgnlGrpInfAndSts")?;
     let reasons = |element: &Element| {
-        element.children_named("StsRsnInf").map(Reason::read).collect::<Result<Vec<_>, _>>()
+        element
+            .children_named("StsRsnInf")
+            .map(Reason::read)
+            .collect::<Result<Vec<_>, _>>()
     };
     let transfer = |element: &Element| {
         Ok(TransferStatus {
@@ -112,12 +128,17 @@ fn report(body: &Element) -> Result<Report, MessageError> {
                     .ok_or_else(|| crate::messages::common::missing_element(element, "TxSts"))?,
                 reasons: reasons(element)?,
                 reference: optional_text(element, "AcctSvcrRef"),
-                accepted: element.text_at(&["AccptncDtTm"]).and_then(|text| text.parse().ok()),
+                accepted: element
+                    .text_at(&["AccptncDtTm"])
+                    .and_then(|text| text.parse().ok()),
             },
         })
     };
     let transfers = |element: &Element| {
-        element.children_named("TxInfAndSts").map(transfer).collect::<Result<Vec<_>, _>>()
+        element
+            .children_named("TxInfAndSts")
+            .map(transfer)
+            .collect::<Result<Vec<_>, _>>()
     };
     let instruction = |element: &Element| {
         Ok(InstructionStatus {
@@ -133,8 +154,12 @@ fn report(body: &Element) -> Result<Report, MessageError> {
         original: OriginalMessage {
             message_id: required_text(original, "OrgnlMsgId")?,
             name: required_text(original, "OrgnlMsgNmId")?,
-            created: original.text_at(&["OrgnlCreDtTm"]).and_then(|text| text.parse().ok()),
-            transfers: original.text_at(&["OrgnlNbOfTxs"]).and_then(|text| text.parse().ok()),
+            created: original
+                .text_at(&["OrgnlCreDtTm"])
+                .and_then(|text| text.parse().ok()),
+            transfers: original
+                .text_at(&["OrgnlNbOfTxs"])
+                .and_then(|text| text.parse().ok()),
         },
         status: Status::read(original, "GrpSts"),
         reasons: reasons(original)?,

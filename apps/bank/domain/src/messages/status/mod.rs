@@ -75,13 +75,16 @@ impl Status {
 
     /// Derives a group status: partially accepted if only some are rejected, otherwise the least advanced.
     fn of_group(all: impl IntoIterator<Item = Self>) -> Option<Self> {
-        all.into_iter().reduce(|group, status| match (group, status) {
-            (a, b) if a == b => a,
-            (Self::PartiallyAccepted | Self::Rejected, _) | (_, Self::PartiallyAccepted | Self::Rejected) => {
-                Self::PartiallyAccepted
-            }
-            (a, b) => Self::ALL.into_iter().find(|s| *s == a || *s == b).unwrap_or(a),
-        })
+        all.into_iter()
+            .reduce(|group, status| match (group, status) {
+                (a, b) if a == b => a,
+                (Self::PartiallyAccepted | Self::Rejected, _)
+                | (_, Self::PartiallyAccepted | Self::Rejected) => Self::PartiallyAccepted,
+                (a, b) => Self::ALL
+                    .into_iter()
+                    .find(|s| *s == a || *s == b)
+                    .unwrap_or(a),
+            })
     }
 }
 
@@ -99,13 +102,17 @@ impl Reason {
     pub fn new(code: impl Into<String>, text: &str) -> Self {
         let (mut lines, mut rest) = (Vec::new(), text);
         while let Some((limit, _)) = rest.char_indices().nth(LINE_CHARS_MAX) {
-            let (line, tail) = rest.split_at(rest[..limit].rfind(' ').map_or(limit, |space| space + 1));
+            let (line, tail) =
+                rest.split_at(rest[..limit].rfind(' ').map_or(limit, |space| space + 1));
             lines.push(line.to_owned());
             rest = tail;
         }
         lines.push(rest.to_owned());
         lines.retain(|line| !line.trim().is_empty());
-        Self { code: Some(CodeChoice::Code(code.into())), lines }
+        Self {
+            code: Some(CodeChoice::Code(code.into())),
+            lines,
+        }
     }
 
     fn of(errors: &MessageErrors) -> Vec<Self> {
@@ -119,20 +126,32 @@ impl Reason {
             );
             Self::new(violation.code.reason(), &text)
         };
-        errors.listed().iter().take(REASONS_MAX).map(reason).collect()
+        errors
+            .listed()
+            .iter()
+            .take(REASONS_MAX)
+            .map(reason)
+            .collect()
     }
 
     fn read(element: &Element) -> Result<Self, MessageError> {
         Ok(Self {
             code: element.child("Rsn").map(CodeChoice::read).transpose()?,
-            lines: element.children_named("AddtlInf").map(|line| line.text.clone()).collect(),
+            lines: element
+                .children_named("AddtlInf")
+                .map(|line| line.text.clone())
+                .collect(),
         })
     }
 
     fn write(&self) -> Element {
         ElementBuilder::new("StsRsnInf")
             .optional(self.code.as_ref().map(|code| code.write("Rsn")))
-            .extend(self.lines.iter().map(|line| Element::leaf("AddtlInf", line)))
+            .extend(
+                self.lines
+                    .iter()
+                    .map(|line| Element::leaf("AddtlInf", line)),
+            )
             .build()
     }
 }
@@ -153,11 +172,19 @@ pub struct Outcome {
 impl Outcome {
     /// Creates an outcome with only a status.
     pub fn plain(status: Status) -> Self {
-        Self { status, reasons: Vec::new(), reference: None, accepted: None }
+        Self {
+            status,
+            reasons: Vec::new(),
+            reference: None,
+            accepted: None,
+        }
     }
 
     fn rejected(errors: &MessageErrors) -> Self {
-        Self { reasons: Reason::of(errors), ..Self::plain(Status::Rejected) }
+        Self {
+            reasons: Reason::of(errors),
+            ..Self::plain(Status::Rejected)
+        }
     }
 }
 
@@ -193,18 +220,27 @@ impl OriginalMessage {
     /// Extracts header fields from a rejected message on a best-effort basis.
     pub fn peek(bytes: &[u8], name: &str) -> Self {
         let document = crate::messages::xml::parse(bytes).ok();
-        let header = document.as_ref().and_then(|document| document.root.children.first()?.child("GrpHdr"));
-        let version = document.as_ref().and_then(|document| document.namespace.rsplit(':').next());
+        let header = document
+            .as_ref()
+            .and_then(|document| document.root.children.first()?.child("GrpHdr"));
+        let version = document
+            .as_ref()
+            .and_then(|document| document.namespace.rsplit(':').next());
         let valid = |element: &&str, kind: Value| kind.check(element).is_ok();
         let at = |name: &str| header.and_then(|header| header.text_at(&[name]));
         Self {
-            message_id: at("MsgId").filter(|id| valid(id, Value::Text(35))).unwrap_or(UNKNOWN).to_owned(),
+            message_id: at("MsgId")
+                .filter(|id| valid(id, Value::Text(35)))
+                .unwrap_or(UNKNOWN)
+                .to_owned(),
             name: version
                 .filter(|it| it.get(..8) == name.get(..8) && valid(it, Value::Text(35)))
                 .unwrap_or(name)
                 .to_owned(),
             created: at("CreDtTm").and_then(|text| text.parse().ok()),
-            transfers: at("NbOfTxs").filter(|n| valid(n, Value::Count)).and_then(|n| n.parse().ok()),
+            transfers: at("NbOfTxs")
+                .filter(|n| valid(n, Value::Count))
+                .and_then(|n| n.parse().ok()),
         }
     }
 }
@@ -252,7 +288,11 @@ pub struct GroupHeader {
 
 impl Report {
     /// Builds the report for a message rejected as a whole.
-    pub fn rejection(header: GroupHeader, original: OriginalMessage, errors: &MessageErrors) -> Self {
+    pub fn rejection(
+        header: GroupHeader,
+        original: OriginalMessage,
+        errors: &MessageErrors,
+    ) -> Self {
         Self {
             message_id: header.message_id,
             created: header.created,
@@ -303,7 +343,11 @@ impl Report {
             transfers: Vec::new(),
         }));
         let count = |batch: &pain001::Instruction| batch.transfers.len() + batch.rejected.len();
-        let rejected: usize = message.rejected.iter().map(|rejected| rejected.transfers).sum();
+        let rejected: usize = message
+            .rejected
+            .iter()
+            .map(|rejected| rejected.transfers)
+            .sum();
         let transfers = message.instructions.iter().map(count).sum::<usize>() + rejected;
         Self {
             message_id: header.message_id,
@@ -314,7 +358,11 @@ impl Report {
                 created: Some(message.created),
                 transfers: Some(transfers as u64),
             },
-            status: Status::of_group(instructions.iter().filter_map(|instruction| instruction.status)),
+            status: Status::of_group(
+                instructions
+                    .iter()
+                    .filter_map(|instruction| instruction.status),
+            ),
             reasons: Vec::new(),
             instructions,
             transfers: Vec::new(),

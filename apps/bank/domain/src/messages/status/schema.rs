@@ -112,7 +112,9 @@ const BANK_TRANSFER: Content = Content::Sequence(&[
     unsupported("SplmtryData"),
 ]);
 
-const STATUS: Content = value(Value::Code(&["RCVD", "PDNG", "ACCP", "ACSP", "ACSC", "PART", "RJCT"]));
+const STATUS: Content = value(Value::Code(&[
+    "RCVD", "PDNG", "ACCP", "ACSP", "ACSC", "PART", "RJCT",
+]));
 
 /// `StatusReasonInformation12`.
 const REASON: Content = Content::Sequence(&[

@@ -72,7 +72,9 @@ fn value(c: char) -> Option<u32> {
 
 /// MOD 31 checksum with powers of three as weights.
 fn check_value(values: &[u32]) -> u32 {
-    let weighted = values.iter().fold((0, 1), |(sum, weight), value| (sum + value * weight, weight * 3 % 31));
+    let weighted = values.iter().fold((0, 1), |(sum, weight), value| {
+        (sum + value * weight, weight * 3 % 31)
+    });
     (31 - weighted.0 % 31) % 31
 }
 
@@ -105,13 +107,19 @@ mod tests {
     }
 
     fn valid() -> impl Strategy<Value = String> {
-        ("[0-9A-HJ-NP-RTUW-Y]{2}", "[0-9]{6}", "[0-9A-HJ-NP-RTUW-Y]{9}").prop_map(
-            |(kind, region, organisation)| {
+        (
+            "[0-9A-HJ-NP-RTUW-Y]{2}",
+            "[0-9]{6}",
+            "[0-9A-HJ-NP-RTUW-Y]{9}",
+        )
+            .prop_map(|(kind, region, organisation)| {
                 let body = format!("{kind}{region}{organisation}");
                 let values: Vec<_> = body.chars().map(|c| value(c).unwrap()).collect();
-                format!("{body}{}", char::from(ALPHABET[check_value(&values) as usize]))
-            },
-        )
+                format!(
+                    "{body}{}",
+                    char::from(ALPHABET[check_value(&values) as usize])
+                )
+            })
     }
 
     proptest! {

@@ -69,7 +69,11 @@ impl DocumentNumber {
         let ok = (1..=NUMBER_CHARS_MAX).contains(&number.chars().count())
             && number.trim() == number
             && !number.chars().any(char::is_control);
-        if ok { Ok(Self(number)) } else { Err(IdentityError::Number) }
+        if ok {
+            Ok(Self(number))
+        } else {
+            Err(IdentityError::Number)
+        }
     }
 
     /// The unmasked number, for storage and comparison. Must not be logged.
@@ -91,18 +95,27 @@ impl IdentityDocument {
         if !(5..=20).contains(&number.len()) || !number.bytes().all(plain) {
             return Err(IdentityError::Passport);
         }
-        let country: [u8; 2] = country.as_bytes().try_into().map_err(|_| IdentityError::Country)?;
+        let country: [u8; 2] = country
+            .as_bytes()
+            .try_into()
+            .map_err(|_| IdentityError::Country)?;
         if !country.iter().all(u8::is_ascii_uppercase) {
             return Err(IdentityError::Country);
         }
-        Ok(Self::Passport { number: DocumentNumber::new(number)?, country })
+        Ok(Self::Passport {
+            number: DocumentNumber::new(number)?,
+            country,
+        })
     }
 
     /// Another document.
     pub fn other(number: &str, kind: &str) -> Result<Self, IdentityError> {
         // The type is displayed verbatim, so apply the same validation.
         let kind = DocumentNumber::new(kind)?.0;
-        Ok(Self::Other { number: DocumentNumber::new(number)?, kind })
+        Ok(Self::Other {
+            number: DocumentNumber::new(number)?,
+            kind,
+        })
     }
 
     /// Returns the masked number for screens and receipts.
@@ -111,7 +124,9 @@ impl IdentityDocument {
             Self::Resident(id) => mask::number(id.reveal()),
             // Credit codes are public.
             Self::CreditCode(code) => code.as_str().to_owned(),
-            Self::Passport { number, .. } | Self::Other { number, .. } => mask::number(number.reveal()),
+            Self::Passport { number, .. } | Self::Other { number, .. } => {
+                mask::number(number.reveal())
+            }
         }
     }
 
@@ -149,11 +164,23 @@ mod tests {
             ("E1234567", "CHN"),
             ("Ｅ1234567", "CN"),
         ] {
-            assert!(IdentityDocument::passport(number, country).is_err(), "{number} {country}");
+            assert!(
+                IdentityDocument::passport(number, country).is_err(),
+                "{number} {country}"
+            );
         }
         assert!(IdentityDocument::other("军字第1234567号", "军官证").is_ok());
-        for number in ["", " 1", "1\n", "a\u{0}b", "1234567890123456789012345678901"] {
-            assert!(IdentityDocument::other(number, "军官证").is_err(), "{number:?}");
+        for number in [
+            "",
+            " 1",
+            "1\n",
+            "a\u{0}b",
+            "1234567890123456789012345678901",
+        ] {
+            assert!(
+                IdentityDocument::other(number, "军官证").is_err(),
+                "{number:?}"
+            );
         }
     }
 
@@ -161,12 +188,25 @@ mod tests {
     fn debug_masks_numbers() {
         let today = jiff::civil::date(2026, 11, 23);
         let documents = [
-            (IdentityDocument::Resident(ResidentId::parse("11010519491231002X", today).unwrap()), "110105"),
-            (IdentityDocument::passport("E12345678", "CN").unwrap(), "E1234"),
-            (IdentityDocument::other("军字第1234567号", "军官证").unwrap(), "军字第"),
+            (
+                IdentityDocument::Resident(ResidentId::parse("11010519491231002X", today).unwrap()),
+                "110105",
+            ),
+            (
+                IdentityDocument::passport("E12345678", "CN").unwrap(),
+                "E1234",
+            ),
+            (
+                IdentityDocument::other("军字第1234567号", "军官证").unwrap(),
+                "军字第",
+            ),
         ];
         for (document, secret) in documents {
-            let printed = format!("{document:?} {document:#?} {} {:?}", document.masked(), Some(&document));
+            let printed = format!(
+                "{document:?} {document:#?} {} {:?}",
+                document.masked(),
+                Some(&document)
+            );
             assert!(!printed.contains(secret), "{printed}");
             assert!(printed.contains('*'), "{printed}");
         }

@@ -11,8 +11,8 @@ use crate::parties::mask;
 
 /// Provinces by the first two digits of GB/T 2260; 83 is Taiwan in residence permits (State Council decree 2018).
 const PROVINCES: &[u8] = &[
-    11, 12, 13, 14, 15, 21, 22, 23, 31, 32, 33, 34, 35, 36, 37, 41, 42, 43, 44, 45, 46, 50, 51, 52, 53, 54,
-    61, 62, 63, 64, 65, 71, 81, 82, 83,
+    11, 12, 13, 14, 15, 21, 22, 23, 31, 32, 33, 34, 35, 36, 37, 41, 42, 43, 44, 45, 46, 50, 51, 52,
+    53, 54, 61, 62, 63, 64, 65, 71, 81, 82, 83,
 ];
 /// Maximum plausible age in years.
 const AGE_MAX: i16 = 130;
@@ -69,16 +69,20 @@ impl ResidentId {
             return Err(ResidentIdError::Format);
         }
         let text = text.to_ascii_uppercase();
-        let number =
-            |from: usize, to: usize| text[from..to].parse::<i16>().map_err(|_| ResidentIdError::Format);
+        let number = |from: usize, to: usize| {
+            text[from..to]
+                .parse::<i16>()
+                .map_err(|_| ResidentIdError::Format)
+        };
         let start = usize::from(text.starts_with('9'));
-        let province = u8::try_from(number(start, start + 2)?).map_err(|_| ResidentIdError::Region)?;
+        let province =
+            u8::try_from(number(start, start + 2)?).map_err(|_| ResidentIdError::Region)?;
         if !PROVINCES.contains(&province) {
             return Err(ResidentIdError::Region);
         }
         let part = |from, to| i8::try_from(number(from, to)?).map_err(|_| ResidentIdError::Birth);
-        let born =
-            Date::new(number(6, 10)?, part(10, 12)?, part(12, 14)?).map_err(|_| ResidentIdError::Birth)?;
+        let born = Date::new(number(6, 10)?, part(10, 12)?, part(12, 14)?)
+            .map_err(|_| ResidentIdError::Birth)?;
         if born > today || born.year() < today.year().saturating_sub(AGE_MAX) {
             return Err(ResidentIdError::Birth);
         }
@@ -100,7 +104,11 @@ impl ResidentId {
 
     /// Sex, derived from the sequence number.
     pub fn sex(&self) -> Sex {
-        if self.text.as_bytes()[16].is_multiple_of(2) { Sex::Female } else { Sex::Male }
+        if self.text.as_bytes()[16].is_multiple_of(2) {
+            Sex::Female
+        } else {
+            Sex::Male
+        }
     }
 
     /// Six-digit code of the issuing region.
@@ -117,7 +125,9 @@ impl fmt::Debug for ResidentId {
 
 /// ISO 7064 MOD 11-2 check character.
 fn check_character(digits: &[u8]) -> u8 {
-    let sum = digits.iter().fold(0_u32, |sum, digit| (sum + u32::from(digit - b'0')) * 2 % 11);
+    let sum = digits
+        .iter()
+        .fold(0_u32, |sum, digit| (sum + u32::from(digit - b'0')) * 2 % 11);
     b"10X98765432"[usize::try_from(sum).expect("a remainder of 11")]
 }
 
@@ -132,7 +142,10 @@ mod tests {
     #[test]
     fn accepts_standard_examples() {
         let woman = ResidentId::parse("11010519491231002X", TODAY).unwrap();
-        assert_eq!((woman.born(), woman.sex(), woman.region()), (date(1949, 12, 31), Sex::Female, "110105"));
+        assert_eq!(
+            (woman.born(), woman.sex(), woman.region()),
+            (date(1949, 12, 31), Sex::Female, "110105")
+        );
         let man = ResidentId::parse("440524188001010014", date(1999, 7, 1)).unwrap();
         assert_eq!((man.born(), man.sex()), (date(1880, 1, 1), Sex::Male));
         assert_eq!(ResidentId::parse("11010519491231002x", TODAY), Ok(woman));
@@ -140,9 +153,20 @@ mod tests {
 
     #[test]
     fn checks_foreign_permanent_residents() {
-        assert_eq!(ResidentId::parse("951840199003074514", TODAY).unwrap().born(), date(1990, 3, 7));
-        assert_eq!(ResidentId::parse("951804199003074514", TODAY), Err(ResidentIdError::Check));
-        assert_eq!(ResidentId::parse("999840199003074519", TODAY), Err(ResidentIdError::Region));
+        assert_eq!(
+            ResidentId::parse("951840199003074514", TODAY)
+                .unwrap()
+                .born(),
+            date(1990, 3, 7)
+        );
+        assert_eq!(
+            ResidentId::parse("951804199003074514", TODAY),
+            Err(ResidentIdError::Check)
+        );
+        assert_eq!(
+            ResidentId::parse("999840199003074519", TODAY),
+            Err(ResidentIdError::Region)
+        );
     }
 
     #[test]
@@ -166,25 +190,44 @@ mod tests {
             assert_eq!(ResidentId::parse(text, TODAY), Err(error), "{text}");
         }
         assert!(ResidentId::parse("11010519491231002X", date(1949, 12, 31)).is_ok());
-        assert_eq!(ResidentId::parse("11010519491231002X", date(1949, 12, 30)), Err(ResidentIdError::Birth));
+        assert_eq!(
+            ResidentId::parse("11010519491231002X", date(1949, 12, 30)),
+            Err(ResidentIdError::Birth)
+        );
     }
 
     /// Reference implementation of ISO 7064 MOD 11-2.
     fn checksum_is_valid(text: &str) -> bool {
-        let value = |c: char| if c == 'X' { 10 } else { c.to_digit(10).unwrap() };
+        let value = |c: char| {
+            if c == 'X' {
+                10
+            } else {
+                c.to_digit(10).unwrap()
+            }
+        };
         let weights = (0..18).map(|at| (0..17 - at).fold(1, |weight, _| weight * 2 % 11));
-        text.chars().map(value).zip(weights).map(|(value, weight)| value * weight).sum::<u32>() % 11 == 1
+        text.chars()
+            .map(value)
+            .zip(weights)
+            .map(|(value, weight)| value * weight)
+            .sum::<u32>()
+            % 11
+            == 1
     }
 
     fn valid() -> impl Strategy<Value = String> {
-        (prop::sample::select(PROVINCES), 0..10_000_u32, 0..40_000_i32, 0..1000_u32).prop_map(
-            |(p, region, days, n)| {
+        (
+            prop::sample::select(PROVINCES),
+            0..10_000_u32,
+            0..40_000_i32,
+            0..1000_u32,
+        )
+            .prop_map(|(p, region, days, n)| {
                 let born = date(1900, 1, 1) + jiff::Span::new().days(days);
                 let body = format!("{p}{region:04}{}{n:03}", born.strftime("%Y%m%d"));
                 let check = check_character(body.as_bytes());
                 format!("{body}{}", char::from(check))
-            },
-        )
+            })
     }
 
     proptest! {

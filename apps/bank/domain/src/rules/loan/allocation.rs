@@ -88,12 +88,20 @@ impl AllocationOrder {
     }
 
     /// Allocates a payment without overpaying any item. Fails on negative amounts.
-    pub fn allocate(&self, payment_minor: i64, owed: &[AmountDue]) -> Result<Allocation, RuleError> {
+    pub fn allocate(
+        &self,
+        payment_minor: i64,
+        owed: &[AmountDue],
+    ) -> Result<Allocation, RuleError> {
         if payment_minor < 0 || owed.iter().any(|owed| owed.minor < 0) {
             return Err(RuleError::NotPositive);
         }
-        let rank =
-            |kind: DebtComponent| self.kinds.iter().position(|one| *one == kind).unwrap_or(self.kinds.len());
+        let rank = |kind: DebtComponent| {
+            self.kinds
+                .iter()
+                .position(|one| *one == kind)
+                .unwrap_or(self.kinds.len())
+        };
         let mut sorted = owed.to_vec();
         sorted.sort_by_key(|owed| match self.sequence {
             Sequence::OldestFirst => (Some(owed.due), rank(owed.kind), None),
@@ -108,6 +116,9 @@ impl AllocationOrder {
                 paid.push(AmountDue { minor, ..owed });
             }
         }
-        Ok(Allocation { paid, unallocated_minor: left_minor })
+        Ok(Allocation {
+            paid,
+            unallocated_minor: left_minor,
+        })
     }
 }

@@ -8,7 +8,12 @@ use crate::rules::{Rate, RuleError};
 ///
 /// Solves `P · Πqₖ = A · Σₖ Πⱼ₎ₖ qⱼ` for A, with `qₖ = 1 + rate · daysₖ / year`. For equal periods this is `A
 /// = P · r · (1 + r)ⁿ / ((1 + r)ⁿ - 1)`. Uses arbitrary precision, so only the result is rounded.
-pub fn instalment(principal_minor: i64, rate: Rate, year_days: i32, days: &[i32]) -> Result<i64, RuleError> {
+pub fn instalment(
+    principal_minor: i64,
+    rate: Rate,
+    year_days: i32,
+    days: &[i32],
+) -> Result<i64, RuleError> {
     if days.is_empty() {
         return Err(RuleError::NotPositive);
     }

@@ -58,11 +58,20 @@ impl ClassTable {
 
     /// Classifies an overdraft by its consecutive days overdrawn.
     pub fn overdraft(&self, days_below_zero: u32) -> RiskClass {
-        self.class(if days_below_zero > OVERDRAFT_GRACE_DAYS { days_below_zero } else { 0 })
+        self.class(if days_below_zero > OVERDRAFT_GRACE_DAYS {
+            days_below_zero
+        } else {
+            0
+        })
     }
 
     fn limits(&self) -> [u32; 4] {
-        [self.special_mention_after, self.substandard_after, self.doubtful_after, self.loss_after]
+        [
+            self.special_mention_after,
+            self.substandard_after,
+            self.doubtful_after,
+            self.loss_after,
+        ]
     }
 }
 
@@ -96,7 +105,13 @@ impl ProvisionTable {
     }
 
     fn rates(&self) -> [Rate; 5] {
-        [self.normal, self.special_mention, self.substandard, self.doubtful, self.loss]
+        [
+            self.normal,
+            self.special_mention,
+            self.substandard,
+            self.doubtful,
+            self.loss,
+        ]
     }
 }
 
@@ -118,6 +133,10 @@ impl RiskTables {
         let rates = self.provisions.rates();
         let in_range = Rate::ZERO <= rates[0] && rates[4] <= Rate::percent(100);
         let increasing = self.classes.limits().is_sorted_by(|a, b| a < b) && rates.is_sorted();
-        if in_range && increasing { Ok(()) } else { Err(RuleError::ClassesOutOfOrder) }
+        if in_range && increasing {
+            Ok(())
+        } else {
+            Err(RuleError::ClassesOutOfOrder)
+        }
     }
 }

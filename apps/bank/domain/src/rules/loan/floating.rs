@@ -35,11 +35,17 @@ impl FloatingRate {
     /// Returns the first repricing date after `after`.
     pub fn next(&self, after: Date) -> Result<Date, RuleError> {
         match self.repricing {
-            Repricing::NewYear => Date::new(after.year() + 1, 1, 1).map_err(|_| RuleError::OutOfRange),
+            Repricing::NewYear => {
+                Date::new(after.year() + 1, 1, 1).map_err(|_| RuleError::OutOfRange)
+            }
             Repricing::Anniversary => {
                 let years = i32::from(after.year()) - i32::from(self.drawn.year());
                 let this_year = add_months(self.drawn, years * 12)?;
-                if this_year > after { Ok(this_year) } else { add_months(self.drawn, (years + 1) * 12) }
+                if this_year > after {
+                    Ok(this_year)
+                } else {
+                    add_months(self.drawn, (years + 1) * 12)
+                }
             }
         }
     }
@@ -73,7 +79,9 @@ pub fn reprice(
     unpaid: &[Instalment],
     on: Date,
 ) -> Result<Vec<Instalment>, RuleError> {
-    let Some(current) = unpaid.first() else { return Ok(Vec::new()) };
+    let Some(current) = unpaid.first() else {
+        return Ok(Vec::new());
+    };
     let terms = terms.on(on, rates)?;
     let periods: Vec<Period> = unpaid.iter().map(Period::of).collect();
     let pay = terms.payment_rule(current.opening_minor, &periods)?;

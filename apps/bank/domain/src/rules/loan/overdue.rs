@@ -63,14 +63,31 @@ impl PenaltyTerms {
 
     /// Computes penalty interest for `[from, to)`, which replaces regular interest on overdue principal.
     /// Fails if the range is inverted or starts before the due date.
-    pub fn penalty(&self, arrears: &Arrears, loan: Rate, from: Date, to: Date) -> Result<Penalty, RuleError> {
+    pub fn penalty(
+        &self,
+        arrears: &Arrears,
+        loan: Rate,
+        from: Date,
+        to: Date,
+    ) -> Result<Penalty, RuleError> {
         if from < arrears.due || to < from {
-            return Err(RuleError::InvalidDateRange { from: arrears.due.max(from), to: to.min(from) });
+            return Err(RuleError::InvalidDateRange {
+                from: arrears.due.max(from),
+                to: to.min(from),
+            });
         }
         let days = i128::from(self.day_count.days_within(arrears.due, from, to));
         let rate = self.rate(loan)?;
-        let on = |minor: i64| Interest::earned(i128::from(minor) * days, rate, self.day_count.year());
-        let on_interest = if self.compounds { on(arrears.interest_minor)? } else { Interest::ZERO };
-        Ok(Penalty { on_principal: on(arrears.principal_minor)?, on_interest })
+        let on =
+            |minor: i64| Interest::earned(i128::from(minor) * days, rate, self.day_count.year());
+        let on_interest = if self.compounds {
+            on(arrears.interest_minor)?
+        } else {
+            Interest::ZERO
+        };
+        Ok(Penalty {
+            on_principal: on(arrears.principal_minor)?,
+            on_interest,
+        })
     }
 }

@@ -58,14 +58,23 @@ impl PrepaymentTerms {
         minor: i64,
     ) -> Result<PrepaymentQuote, RuleError> {
         let Some(current) = unpaid.first() else {
-            return Err(RuleError::InsufficientPrincipal { requested_minor: minor, available_minor: 0 });
+            return Err(RuleError::InsufficientPrincipal {
+                requested_minor: minor,
+                available_minor: 0,
+            });
         };
         check_available(minor, current.opening_minor)?;
         if on < current.from || on >= current.due {
-            return Err(RuleError::InvalidDateRange { from: current.from, to: on });
+            return Err(RuleError::InvalidDateRange {
+                from: current.from,
+                to: on,
+            });
         }
         if minor < self.min_minor && minor < current.opening_minor {
-            return Err(RuleError::BelowMinimum { minor, min_minor: self.min_minor });
+            return Err(RuleError::BelowMinimum {
+                minor,
+                min_minor: self.min_minor,
+            });
         }
         Ok(PrepaymentQuote {
             interest_minor: terms.interest_until(minor, &Period::of(current), on, rates)?,
@@ -90,7 +99,10 @@ impl PrepaymentTerms {
         unpaid: &[Instalment],
         minor: i64,
     ) -> Result<Vec<Instalment>, RuleError> {
-        let Some(current) = unpaid.first().filter(|current| current.opening_minor > minor) else {
+        let Some(current) = unpaid
+            .first()
+            .filter(|current| current.opening_minor > minor)
+        else {
             return Ok(Vec::new());
         };
         let left = current.opening_minor - minor;

@@ -100,7 +100,12 @@ pub(super) struct Period {
 impl Period {
     /// Returns the period of an instalment.
     pub(super) fn of(row: &Instalment) -> Self {
-        Self { number: row.number, from: row.from, due: row.due, days: row.days }
+        Self {
+            number: row.number,
+            from: row.from,
+            due: row.due,
+            days: row.days,
+        }
     }
 
     /// Returns the interest days elapsed before `on`.
@@ -135,10 +140,21 @@ pub fn schedule(
     let rows = amortize(terms, principal.minor, pay, &periods)?;
     // Reject negative amortization at origination. After repricing, interest may exceed the instalment.
     if let PaymentRule::Amount(amount_minor) = pay
-        && let Some(row) = rows.iter().take(periods.len() - 1).find(|row| row.interest_minor > amount_minor)
+        && let Some(row) = rows
+            .iter()
+            .take(periods.len() - 1)
+            .find(|row| row.interest_minor > amount_minor)
     {
-        let Instalment { number, interest_minor, .. } = *row;
-        return Err(RuleError::InstalmentBelowInterest { number, amount_minor, interest_minor });
+        let Instalment {
+            number,
+            interest_minor,
+            ..
+        } = *row;
+        return Err(RuleError::InstalmentBelowInterest {
+            number,
+            amount_minor,
+            interest_minor,
+        });
     }
     Ok(rows)
 }
@@ -171,7 +187,12 @@ impl LoanTerms {
                 }
                 PeriodCount::WholeMonths => every * 30,
             };
-            periods.push(Period { number, from, due, days });
+            periods.push(Period {
+                number,
+                from,
+                due,
+                days,
+            });
             from = due;
         }
         Ok(periods)
@@ -197,8 +218,14 @@ impl LoanTerms {
 
     /// Returns these terms with the rate effective on `day`.
     pub(super) fn on(&self, day: Date, rates: &Timeline<Rate>) -> Result<Self, RuleError> {
-        let rate = rates.at(day).ok_or_else(|| RuleError::NoValue { name: "rate".into(), on: day })?;
-        Ok(Self { rate: *rate, ..*self })
+        let rate = rates.at(day).ok_or_else(|| RuleError::NoValue {
+            name: "rate".into(),
+            on: day,
+        })?;
+        Ok(Self {
+            rate: *rate,
+            ..*self
+        })
     }
 
     /// Computes interest on `minor` from the period start to `until` at each day's rate, rounded once.
@@ -213,7 +240,11 @@ impl LoanTerms {
         for to in rates.changes(period.from, until).chain([until]) {
             let days = period.elapsed_days(self.count, to) - period.elapsed_days(self.count, from);
             let minor_days = i128::from(minor) * i128::from(days);
-            sum = sum.plus(Interest::earned(minor_days, self.on(from, rates)?.rate, self.year())?)?;
+            sum = sum.plus(Interest::earned(
+                minor_days,
+                self.on(from, rates)?.rate,
+                self.year(),
+            )?)?;
             from = to;
         }
         sum.rounded()
@@ -228,7 +259,11 @@ impl LoanTerms {
 /// Divides two positive numbers, rounding half up.
 fn half_up(dividend: i64, divisor: i64) -> i64 {
     let (whole, rest) = (dividend / divisor, dividend % divisor);
-    if rest >= divisor - rest { whole + 1 } else { whole }
+    if rest >= divisor - rest {
+        whole + 1
+    } else {
+        whole
+    }
 }
 
 /// Amortizes a principal over `periods`; the last period repays the remainder.
@@ -247,9 +282,10 @@ fn amortize(
         let interest_minor = terms.interest(opening_minor, period.days)?;
         let requested = match pay {
             _ if index + 1 == periods.len() => opening_minor,
-            PaymentRule::Amount(amount) => {
-                amount.checked_sub(interest_minor).ok_or(RuleError::OutOfRange)?.max(0)
-            }
+            PaymentRule::Amount(amount) => amount
+                .checked_sub(interest_minor)
+                .ok_or(RuleError::OutOfRange)?
+                .max(0),
             PaymentRule::Principal(principal) => principal,
             PaymentRule::AtEnd => 0,
         };
@@ -278,7 +314,8 @@ pub(super) fn reschedule(
 ) -> Result<Vec<Instalment>, RuleError> {
     let mut rows = amortize(terms, principal_minor, pay, periods)?;
     if let (Some(current), Some(period)) = (rows.first_mut(), periods.first()) {
-        current.interest_minor = terms.interest_until(principal_minor, period, period.due, rates)?;
+        current.interest_minor =
+            terms.interest_until(principal_minor, period, period.due, rates)?;
     }
     Ok(rows)
 }

@@ -67,7 +67,11 @@ impl FeeAmount {
     pub fn compute(self, amount_minor: i64) -> Result<i64, RuleError> {
         match self {
             Self::Flat { minor } => Ok(minor),
-            Self::Share { rate, min_minor, max_minor } => {
+            Self::Share {
+                rate,
+                min_minor,
+                max_minor,
+            } => {
                 let fee = percentage_of(amount_minor, rate)?.max(min_minor);
                 Ok(max_minor.map_or(fee, |max| fee.min(max)))
             }
@@ -78,7 +82,11 @@ impl FeeAmount {
 impl Fee {
     /// Computes the fee, given the number of earlier events this month.
     pub fn due(&self, amount_minor: i64, this_month: u32) -> Result<i64, RuleError> {
-        if this_month < self.free_per_month { Ok(0) } else { self.amount.compute(amount_minor) }
+        if this_month < self.free_per_month {
+            Ok(0)
+        } else {
+            self.amount.compute(amount_minor)
+        }
     }
 }
 
@@ -90,6 +98,8 @@ impl FeeEvent {
 
     /// Returns the scheduled fee for this event, or 0 if none is defined.
     pub fn scheduled_fee(self, fees: &[Fee]) -> Result<i64, RuleError> {
-        fees.iter().find(|fee| fee.event == self).map_or(Ok(0), |fee| fee.due(0, 0))
+        fees.iter()
+            .find(|fee| fee.event == self)
+            .map_or(Ok(0), |fee| fee.due(0, 0))
     }
 }

@@ -46,7 +46,9 @@ pub enum Breach {
         max_minor: i64,
     },
     /// The debit exceeds the daily limit.
-    #[error("today's debits of {day_minor} minor units would exceed the daily limit of {max_minor}")]
+    #[error(
+        "today's debits of {day_minor} minor units would exceed the daily limit of {max_minor}"
+    )]
     DailyLimitExceeded {
         /// Resulting daily total.
         day_minor: i64,
@@ -61,13 +63,21 @@ pub enum Breach {
 impl Limits {
     /// Checks a movement (positive for credits), given today's debits `day_minor`. A movement that reduces an
     /// existing violation is allowed.
-    pub fn check(&self, balance_minor: i64, movement_minor: i64, day_minor: i64) -> Result<(), Breach> {
-        let after = balance_minor.checked_add(movement_minor).ok_or(Breach::OutOfRange)?;
+    pub fn check(
+        &self,
+        balance_minor: i64,
+        movement_minor: i64,
+        day_minor: i64,
+    ) -> Result<(), Breach> {
+        let after = balance_minor
+            .checked_add(movement_minor)
+            .ok_or(Breach::OutOfRange)?;
         if movement_minor > 0 {
             return match self.balance_max_minor {
-                Some(max_minor) if after > max_minor => {
-                    Err(Breach::BalanceTooHigh { balance_minor: after, max_minor })
-                }
+                Some(max_minor) if after > max_minor => Err(Breach::BalanceTooHigh {
+                    balance_minor: after,
+                    max_minor,
+                }),
                 _ => Ok(()),
             };
         }
@@ -77,12 +87,16 @@ impl Limits {
             return Err(Breach::TransactionTooLarge { max_minor });
         }
         if let Some(max_minor) = self.day_max_minor.filter(|max| day > *max) {
-            return Err(Breach::DailyLimitExceeded { day_minor: day, max_minor });
+            return Err(Breach::DailyLimitExceeded {
+                day_minor: day,
+                max_minor,
+            });
         }
         match self.balance_min_minor {
-            Some(min_minor) if out > 0 && after < min_minor => {
-                Err(Breach::BalanceTooLow { balance_minor: after, min_minor })
-            }
+            Some(min_minor) if out > 0 && after < min_minor => Err(Breach::BalanceTooLow {
+                balance_minor: after,
+                min_minor,
+            }),
             _ => Ok(()),
         }
     }

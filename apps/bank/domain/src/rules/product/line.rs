@@ -79,7 +79,9 @@ pub enum LineError {
     #[error("the product has {} validation errors", .0.len())]
     Invalid(Vec<ProductError>),
     /// The version is incompatible with existing accounts.
-    #[error("a version cannot change the product type, currency or compounding; create a new product")]
+    #[error(
+        "a version cannot change the product type, currency or compounding; create a new product"
+    )]
     Incompatible,
     /// There is no such version.
     #[error("version {0} was not found")]
@@ -107,7 +109,8 @@ pub enum LineError {
 
 impl Audience {
     fn covers(&self, member: &str, cohort: &str) -> bool {
-        let within = |names: Option<&BTreeSet<String>>, name| names.is_none_or(|names| names.contains(name));
+        let within =
+            |names: Option<&BTreeSet<String>>, name| names.is_none_or(|names| names.contains(name));
         within(self.members.as_ref(), member) && within(self.cohorts.as_ref(), cohort)
     }
 }
@@ -115,7 +118,11 @@ impl Audience {
 impl ProductLine {
     /// A line without versions.
     pub fn new(code: impl Into<String>) -> Self {
-        Self { code: code.into(), versions: Vec::new(), launches: Vec::new() }
+        Self {
+            code: code.into(),
+            versions: Vec::new(),
+            launches: Vec::new(),
+        }
     }
 
     /// The product's code.
@@ -130,10 +137,15 @@ impl ProductLine {
             return Err(LineError::Invalid(errors));
         }
         if let Some(last) = self.versions.last() {
-            let same_kind = std::mem::discriminant(&last.kind) == std::mem::discriminant(&product.kind);
+            let same_kind =
+                std::mem::discriminant(&last.kind) == std::mem::discriminant(&product.kind);
             // Accounts opened with compounding have no payout account.
-            let compounds = |product: &Product| product.kind.interest().map(|terms| terms.compounds);
-            if !same_kind || last.currency != product.currency || compounds(last) != compounds(&product) {
+            let compounds =
+                |product: &Product| product.kind.interest().map(|terms| terms.compounds);
+            if !same_kind
+                || last.currency != product.currency
+                || compounds(last) != compounds(&product)
+            {
                 return Err(LineError::Incompatible);
             }
         }
@@ -148,15 +160,26 @@ impl ProductLine {
 
     /// A version by its number.
     pub fn version(&self, number: u32) -> Result<&Product, LineError> {
-        let index = usize::try_from(number).ok().and_then(|number| number.checked_sub(1));
-        index.and_then(|index| self.versions.get(index)).ok_or(LineError::NoVersion(number))
+        let index = usize::try_from(number)
+            .ok()
+            .and_then(|number| number.checked_sub(1));
+        index
+            .and_then(|index| self.versions.get(index))
+            .ok_or(LineError::NoVersion(number))
     }
 
     /// Schedules a launch after `today`. Only the first launch may take effect on the same day.
     pub fn launch(&mut self, launch: Launch, today: Date) -> Result<(), LineError> {
-        let begins = if self.launches.is_empty() { launch.from >= today } else { launch.from > today };
+        let begins = if self.launches.is_empty() {
+            launch.from >= today
+        } else {
+            launch.from > today
+        };
         if !begins {
-            return Err(LineError::Past { from: launch.from, today });
+            return Err(LineError::Past {
+                from: launch.from,
+                today,
+            });
         }
         if let Some(number) = launch.version {
             let new = self.version(number)?;
@@ -169,9 +192,16 @@ impl ProductLine {
     }
 
     /// The version new accounts are opened under on a day.
-    pub fn on_offer(&self, member: &str, cohort: &str, day: Date) -> Result<(u32, &Product), LineError> {
+    pub fn on_offer(
+        &self,
+        member: &str,
+        cohort: &str,
+        day: Date,
+    ) -> Result<(u32, &Product), LineError> {
         let launch = self.in_force(member, cohort, day, |_| true);
-        let number = launch.and_then(|launch| launch.version).ok_or(LineError::NotOnOffer(day))?;
+        let number = launch
+            .and_then(|launch| launch.version)
+            .ok_or(LineError::NotOnOffer(day))?;
         Ok((number, self.version(number)?))
     }
 
@@ -183,15 +213,21 @@ impl ProductLine {
         day: Date,
         predicate: impl Fn(&Launch) -> bool,
     ) -> Option<&Launch> {
-        let begun = self.launches.iter().filter(|launch| launch.from <= day && predicate(launch));
-        begun.filter(|launch| launch.audience.covers(member, cohort)).max_by_key(|launch| launch.from)
+        let begun = self
+            .launches
+            .iter()
+            .filter(|launch| launch.from <= day && predicate(launch));
+        begun
+            .filter(|launch| launch.audience.covers(member, cohort))
+            .max_by_key(|launch| launch.from)
     }
 
     /// The terms of an account on a day.
     pub fn terms(&self, agreement: &Agreement, day: Date) -> Result<Terms<'_>, LineError> {
         let opening = self.version(agreement.version)?;
-        let sold =
-            self.in_force(&agreement.member, &agreement.cohort, day, |launch| launch.version.is_some());
+        let sold = self.in_force(&agreement.member, &agreement.cohort, day, |launch| {
+            launch.version.is_some()
+        });
         // Fall back to the opening version if no launch covers the customer's member and cohort.
         let today = match sold.and_then(|launch| launch.version) {
             Some(number) => self.version(number)?,
@@ -216,13 +252,17 @@ impl ProductLine {
         until: Date,
     ) -> Result<Option<Timeline<&InterestTerms>>, LineError> {
         let starts = self.launches.iter().map(|launch| launch.from);
-        let mut days: Vec<Date> = starts.filter(|day| *day > agreement.opened && *day <= until).collect();
+        let mut days: Vec<Date> = starts
+            .filter(|day| *day > agreement.opened && *day <= until)
+            .collect();
         days.push(agreement.opened);
         days.sort_unstable();
         days.dedup();
         let mut by_day: Vec<DatedValue<&InterestTerms>> = Vec::new();
         for from in days {
-            let Some(value) = self.terms(agreement, from)?.kind.interest() else { return Ok(None) };
+            let Some(value) = self.terms(agreement, from)?.kind.interest() else {
+                return Ok(None);
+            };
             if by_day.last().is_none_or(|last| last.value != value) {
                 by_day.push(DatedValue { from, value });
             }
@@ -233,8 +273,12 @@ impl ProductLine {
 
 /// Rejects a change of tiers or day count within a period priced at the settlement day's rate.
 fn check_period(before: &Product, after: &Product, from: Date) -> Result<(), LineError> {
-    let (Some(old), Some(new)) = (before.kind.interest(), after.kind.interest()) else { return Ok(()) };
-    let deferred = [old, new].iter().any(|terms| terms.fixing == Fixing::SettlementDay);
+    let (Some(old), Some(new)) = (before.kind.interest(), after.kind.interest()) else {
+        return Ok(());
+    };
+    let deferred = [old, new]
+        .iter()
+        .any(|terms| terms.fixing == Fixing::SettlementDay);
     let follows = before.version_policy.kind == VersionSelector::Day;
     if !deferred || !follows || same_shape(old, new) {
         return Ok(());
@@ -253,8 +297,18 @@ fn same_shape(old: &InterestTerms, new: &InterestTerms) -> bool {
     let thresholds = |rule: &RateRule| match rule {
         RateRule::Single(_) | RateRule::ByTerm(_) => (0, Vec::new()),
         RateRule::WholeBalance(tiers) => (1, tiers.iter().map(|tier| tier.from_minor).collect()),
-        RateRule::Marginal(tiers) => (2, tiers.iter().map(|tier| tier.from_minor).collect::<Vec<_>>()),
+        RateRule::Marginal(tiers) => (
+            2,
+            tiers.iter().map(|tier| tier.from_minor).collect::<Vec<_>>(),
+        ),
     };
-    let rest = |terms: &InterestTerms| (terms.fixing, terms.day_count, terms.settlement, terms.balance_basis);
+    let rest = |terms: &InterestTerms| {
+        (
+            terms.fixing,
+            terms.day_count,
+            terms.settlement,
+            terms.balance_basis,
+        )
+    };
     thresholds(&old.rate) == thresholds(&new.rate) && rest(old) == rest(new)
 }

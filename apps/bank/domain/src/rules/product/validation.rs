@@ -19,7 +19,10 @@ const NAME_CHARS_MAX: usize = 100;
 /// Maximum term: 50 years.
 const MONTHS_MAX: u16 = PERIODS_MAX;
 /// Permitted range of penalty factors for CNY loans (Yinfa (2003) 251).
-const PENALTY_CHINA: (Factor, Factor) = (Factor::ten_thousandths(13_000), Factor::ten_thousandths(15_000));
+const PENALTY_CHINA: (Factor, Factor) = (
+    Factor::ten_thousandths(13_000),
+    Factor::ten_thousandths(15_000),
+);
 
 /// A product validation error.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,20 +56,48 @@ impl Product {
     pub fn validate(&self) -> Vec<ProductError> {
         let mut errors = Validator::default();
         let named = !self.name.trim().is_empty() && self.name.chars().count() <= NAME_CHARS_MAX;
-        errors.require(named, "name", "name is empty or too long", "use 1 to 100 characters");
+        errors.require(
+            named,
+            "name",
+            "name is empty or too long",
+            "use 1 to 100 characters",
+        );
         match &self.kind {
-            ProductKind::Current { interest } => check_interest(&mut errors, "kind.interest", interest),
-            ProductKind::FixedTerm { months, rates, current_rate, tax, .. } => {
+            ProductKind::Current { interest } => {
+                check_interest(&mut errors, "kind.interest", interest)
+            }
+            ProductKind::FixedTerm {
+                months,
+                rates,
+                current_rate,
+                tax,
+                ..
+            } => {
                 check_months(&mut errors, months, rates);
                 check_source(&mut errors, "kind.current_rate", current_rate);
                 check_tax(&mut errors, "kind.tax", tax.as_ref());
             }
-            ProductKind::NoticeDeposit { notice, rate, current_rate } => {
+            ProductKind::NoticeDeposit {
+                notice,
+                rate,
+                current_rate,
+            } => {
                 let days = matches!(notice.notice_days, 1 | 7);
-                errors.require(days, "kind.notice.notice_days", "unsupported notice period", "use 1 or 7");
+                errors.require(
+                    days,
+                    "kind.notice.notice_days",
+                    "unsupported notice period",
+                    "use 1 or 7",
+                );
                 let opening = notice.opening_min_minor > 0;
-                errors.require(opening, "kind.notice.opening_min_minor", "must be positive", "use 1 or more");
-                let withdrawal = (1..=notice.opening_min_minor.max(1)).contains(&notice.withdrawal_min_minor);
+                errors.require(
+                    opening,
+                    "kind.notice.opening_min_minor",
+                    "must be positive",
+                    "use 1 or more",
+                );
+                let withdrawal =
+                    (1..=notice.opening_min_minor.max(1)).contains(&notice.withdrawal_min_minor);
                 errors.require(
                     withdrawal,
                     "kind.notice.withdrawal_min_minor",
@@ -77,7 +108,13 @@ impl Product {
                 check_source(&mut errors, "kind.current_rate", current_rate);
             }
             ProductKind::TermLoan(loan) => check_loan(&mut errors, loan, self.currency),
-            ProductKind::RevolvingCredit { interest, credit_max_minor, minimum_payment, penalty, order } => {
+            ProductKind::RevolvingCredit {
+                interest,
+                credit_max_minor,
+                minimum_payment,
+                penalty,
+                order,
+            } => {
                 check_interest(&mut errors, "kind.interest", interest);
                 errors.require(
                     interest.overdraft.is_none(),
@@ -105,7 +142,9 @@ impl Product {
 fn check_interest(errors: &mut Validator, path: &str, terms: &InterestTerms) {
     match &terms.rate {
         RateRule::Single(source) => check_source(errors, &format!("{path}.rate.single"), source),
-        RateRule::WholeBalance(tiers) => check_tiers(errors, &format!("{path}.rate.whole_balance"), tiers),
+        RateRule::WholeBalance(tiers) => {
+            check_tiers(errors, &format!("{path}.rate.whole_balance"), tiers)
+        }
         RateRule::Marginal(tiers) => check_tiers(errors, &format!("{path}.rate.marginal"), tiers),
         RateRule::ByTerm(_) => errors.require(
             false,
@@ -120,7 +159,12 @@ fn check_interest(errors: &mut Validator, path: &str, terms: &InterestTerms) {
         Settlement::AtEnd => (1, 1),
     };
     let exists = (1..=31).contains(&day) && (1..=12).contains(&month);
-    errors.require(exists, format!("{path}.settlement"), "invalid date", "day 1 to 31, month 1 to 12");
+    errors.require(
+        exists,
+        format!("{path}.settlement"),
+        "invalid date",
+        "day 1 to 31, month 1 to 12",
+    );
     errors.require(
         terms.fixing != Fixing::OpeningDay || terms.settlement == Settlement::AtEnd,
         format!("{path}.fixing"),
@@ -146,7 +190,12 @@ fn check_source(errors: &mut Validator, path: &str, source: &RateSource) {
 
 fn check_tax(errors: &mut Validator, path: &str, tax: Option<&RateSource>) {
     if let Some(RateSource::Fixed(rate)) = tax {
-        errors.require(is_percentage(*rate), path, "out of range", "use a percentage from 0% to 100%");
+        errors.require(
+            is_percentage(*rate),
+            path,
+            "out of range",
+            "use a percentage from 0% to 100%",
+        );
     }
     if let Some(source) = tax {
         check_source(errors, path, source);
@@ -161,11 +210,21 @@ fn check_tiers(errors: &mut Validator, path: &str, tiers: &[BalanceTier]) {
     let count = (1..=TIERS_MAX).contains(&tiers.len());
     errors.require(count, path, "invalid number of tiers", "use 1 to 16 tiers");
     let zero = tiers.first().is_none_or(|tier| tier.from_minor == 0);
-    errors.require(zero, format!("{path}[0].from_minor"), "lower balances have no rate", "start at 0");
+    errors.require(
+        zero,
+        format!("{path}[0].from_minor"),
+        "lower balances have no rate",
+        "start at 0",
+    );
     for (index, pair) in tiers.windows(2).enumerate() {
         let ascending = pair[0].from_minor < pair[1].from_minor;
         let field = format!("{path}[{}].from_minor", index + 1);
-        errors.require(ascending, field, "must exceed the previous tier", "sort tiers ascending");
+        errors.require(
+            ascending,
+            field,
+            "must exceed the previous tier",
+            "sort tiers ascending",
+        );
     }
     for (index, tier) in tiers.iter().enumerate() {
         check_source(errors, &format!("{path}[{index}].rate"), &tier.rate);
@@ -173,13 +232,28 @@ fn check_tiers(errors: &mut Validator, path: &str, tiers: &[BalanceTier]) {
 }
 
 fn check_months(errors: &mut Validator, months: &[u16], rates: &[TermTier]) {
-    errors.require(!months.is_empty(), "kind.months", "must not be empty", "add a term");
+    errors.require(
+        !months.is_empty(),
+        "kind.months",
+        "must not be empty",
+        "add a term",
+    );
     let count = (1..=TIERS_MAX).contains(&rates.len());
-    errors.require(count, "kind.rates", "invalid number of tiers", "use 1 to 16 tiers");
+    errors.require(
+        count,
+        "kind.rates",
+        "invalid number of tiers",
+        "use 1 to 16 tiers",
+    );
     for (index, pair) in rates.windows(2).enumerate() {
         let ascending = pair[0].from_months < pair[1].from_months;
         let field = format!("kind.rates[{}].from_months", index + 1);
-        errors.require(ascending, field, "must exceed the previous tier", "sort tiers ascending");
+        errors.require(
+            ascending,
+            field,
+            "must exceed the previous tier",
+            "sort tiers ascending",
+        );
     }
     for (index, tier) in rates.iter().enumerate() {
         check_source(errors, &format!("kind.rates[{index}].rate"), &tier.rate);
@@ -187,14 +261,29 @@ fn check_months(errors: &mut Validator, months: &[u16], rates: &[TermTier]) {
     for (index, term) in months.iter().enumerate() {
         let field = format!("kind.months[{index}]");
         let possible = (1..=MONTHS_MAX).contains(term);
-        errors.require(possible, field.as_str(), "term is out of range", "use 1 to 600 months");
+        errors.require(
+            possible,
+            field.as_str(),
+            "term is out of range",
+            "use 1 to 600 months",
+        );
         let covered = rates.iter().any(|tier| tier.from_months <= *term);
-        errors.require(covered, field, "no rate tier covers this term", "add a tier at or below it");
+        errors.require(
+            covered,
+            field,
+            "no rate tier covers this term",
+            "add a tier at or below it",
+        );
     }
 }
 
 fn check_loan(errors: &mut Validator, loan: &TermLoan, currency: Currency) {
-    errors.require(!loan.methods.is_empty(), "kind.methods", "must not be empty", "add a method");
+    errors.require(
+        !loan.methods.is_empty(),
+        "kind.methods",
+        "must not be empty",
+        "add a method",
+    );
     check_source(errors, "kind.rate", &loan.rate);
     errors.require(
         loan.repricing.is_none() || matches!(loan.rate, RateSource::Posted { .. }),
@@ -203,8 +292,14 @@ fn check_loan(errors: &mut Validator, loan: &TermLoan, currency: Currency) {
         "remove the field or use a posted rate",
     );
     let every = loan.every_months > 0;
-    errors.require(every, "kind.every_months", "must be positive", "use 1, 3 or 12");
-    let terms = loan.months_min > 0 && loan.months_min <= loan.months_max && loan.months_max <= MONTHS_MAX;
+    errors.require(
+        every,
+        "kind.every_months",
+        "must be positive",
+        "use 1, 3 or 12",
+    );
+    let terms =
+        loan.months_min > 0 && loan.months_min <= loan.months_max && loan.months_max <= MONTHS_MAX;
     errors.require(
         terms,
         "kind.months_max",
@@ -212,7 +307,10 @@ fn check_loan(errors: &mut Validator, loan: &TermLoan, currency: Currency) {
         "use 1 <= months_min <= months_max <= 600",
     );
     let whole = |months: u16| !every || months.is_multiple_of(loan.every_months);
-    for (field, months) in [("kind.months_min", loan.months_min), ("kind.months_max", loan.months_max)] {
+    for (field, months) in [
+        ("kind.months_min", loan.months_min),
+        ("kind.months_max", loan.months_max),
+    ] {
         errors.require(
             whole(months),
             field,
@@ -220,7 +318,8 @@ fn check_loan(errors: &mut Validator, loan: &TermLoan, currency: Currency) {
             "use multiples of every_months",
         );
     }
-    let principal = loan.principal_min_minor > 0 && loan.principal_min_minor <= loan.principal_max_minor;
+    let principal =
+        loan.principal_min_minor > 0 && loan.principal_min_minor <= loan.principal_max_minor;
     errors.require(
         principal,
         "kind.principal_min_minor",
@@ -228,8 +327,18 @@ fn check_loan(errors: &mut Validator, loan: &TermLoan, currency: Currency) {
         "use an amount from 1 to principal_max_minor",
     );
     if let Some(early) = &loan.early {
-        errors.require(is_percentage(early.fee), "kind.early.fee", "out of range", "use 0% to 100%");
-        errors.require(early.min_minor >= 0, "kind.early.min_minor", "negative amount", "use 0 or more");
+        errors.require(
+            is_percentage(early.fee),
+            "kind.early.fee",
+            "out of range",
+            "use 0% to 100%",
+        );
+        errors.require(
+            early.min_minor >= 0,
+            "kind.early.min_minor",
+            "negative amount",
+            "use 0 or more",
+        );
     }
     check_penalty(errors, &loan.penalty, currency);
     check_order(errors, &loan.order);
@@ -247,34 +356,69 @@ fn check_penalty(errors: &mut Validator, penalty: &PenaltyTerms, currency: Curre
 }
 
 fn check_order(errors: &mut Validator, order: &AllocationOrder) {
-    errors.require(order.is_complete(), "kind.order.kinds", "missing or duplicate kind", "list all six once");
+    errors.require(
+        order.is_complete(),
+        "kind.order.kinds",
+        "missing or duplicate kind",
+        "list all six once",
+    );
 }
 
 fn check_amount(errors: &mut Validator, path: &str, amount: FeeAmount) {
     match amount {
         FeeAmount::Flat { minor } => {
-            errors.require(minor >= 0, format!("{path}.flat.minor"), "negative amount", "use 0 or more");
+            errors.require(
+                minor >= 0,
+                format!("{path}.flat.minor"),
+                "negative amount",
+                "use 0 or more",
+            );
         }
-        FeeAmount::Share { rate, min_minor, max_minor } => {
+        FeeAmount::Share {
+            rate,
+            min_minor,
+            max_minor,
+        } => {
             let path = format!("{path}.share");
-            errors.require(is_percentage(rate), format!("{path}.rate"), "out of range", "use 0% to 100%");
-            errors.require(min_minor >= 0, format!("{path}.min_minor"), "negative amount", "use 0 or more");
+            errors.require(
+                is_percentage(rate),
+                format!("{path}.rate"),
+                "out of range",
+                "use 0% to 100%",
+            );
+            errors.require(
+                min_minor >= 0,
+                format!("{path}.min_minor"),
+                "negative amount",
+                "use 0 or more",
+            );
             let bounds = max_minor.is_none_or(|max| max >= min_minor);
-            errors.require(bounds, format!("{path}.max_minor"), "below min_minor", "use min_minor or more");
+            errors.require(
+                bounds,
+                format!("{path}.max_minor"),
+                "below min_minor",
+                "use min_minor or more",
+            );
         }
     }
 }
 
 /// True if the product type supports fees for `event`.
 fn is_charged(kind: &ProductKind, event: FeeEvent) -> bool {
-    !matches!(event, FeeEvent::Statement | FeeEvent::Reminder) && matches!(kind, ProductKind::Current { .. })
+    !matches!(event, FeeEvent::Statement | FeeEvent::Reminder)
+        && matches!(kind, ProductKind::Current { .. })
 }
 
 fn check_fees(errors: &mut Validator, kind: &ProductKind, fees: &[Fee]) {
     for (index, fee) in fees.iter().enumerate() {
         let duplicate = fees[..index].iter().any(|other| other.event == fee.event);
         let field = format!("fees[{index}].event");
-        errors.require(!duplicate, field.as_str(), "duplicate fee event", "remove one of the fees");
+        errors.require(
+            !duplicate,
+            field.as_str(),
+            "duplicate fee event",
+            "remove one of the fees",
+        );
         errors.require(
             is_charged(kind, fee.event),
             field,
@@ -293,10 +437,16 @@ fn check_fees(errors: &mut Validator, kind: &ProductKind, fees: &[Fee]) {
 }
 
 fn check_limits(errors: &mut Validator, limits: &Limits) {
-    let ascending = |low: Option<i64>, high: Option<i64>| low.zip(high).is_none_or(|(low, high)| low <= high);
+    let ascending =
+        |low: Option<i64>, high: Option<i64>| low.zip(high).is_none_or(|(low, high)| low <= high);
     let balance = ascending(limits.balance_min_minor, limits.balance_max_minor);
     let field = "limits.balance_max_minor";
-    errors.require(balance, field, "below the minimum balance", "use at least balance_min_minor");
+    errors.require(
+        balance,
+        field,
+        "below the minimum balance",
+        "use at least balance_min_minor",
+    );
     let movements = ascending(limits.transaction_max_minor, limits.day_max_minor);
     errors.require(
         movements,
@@ -308,6 +458,11 @@ fn check_limits(errors: &mut Validator, limits: &Limits) {
         ("limits.transaction_max_minor", limits.transaction_max_minor),
         ("limits.day_max_minor", limits.day_max_minor),
     ] {
-        errors.require(bound.is_none_or(|bound| bound >= 0), field, "negative amount", "use 0 or more");
+        errors.require(
+            bound.is_none_or(|bound| bound >= 0),
+            field,
+            "negative amount",
+            "use 0 or more",
+        );
     }
 }

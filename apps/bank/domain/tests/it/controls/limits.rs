@@ -9,8 +9,16 @@ use dujiang_bank_domain::{Currency, Money};
 use proptest::prelude::*;
 
 fn officer(id: &str, role: Role, member: &str, branch: &str) -> Officer {
-    let (member, branch) = (MemberId::new(member).unwrap(), BranchId::new(branch).unwrap());
-    Officer { id: id.into(), role, member, branch }
+    let (member, branch) = (
+        MemberId::new(member).unwrap(),
+        BranchId::new(branch).unwrap(),
+    );
+    Officer {
+        id: id.into(),
+        role,
+        member,
+        branch,
+    }
 }
 
 fn maker(role: Role) -> Officer {
@@ -27,7 +35,12 @@ fn order(minor: i64) -> LimitRequest {
 }
 
 fn tier(up_to_minor: i64, maker: Role, alone: Option<Role>, checker: Role) -> Tier {
-    Tier { up_to_minor, maker, exempt_role: alone, checker }
+    Tier {
+        up_to_minor,
+        maker,
+        exempt_role: alone,
+        checker,
+    }
 }
 
 /// Up to 50,000 yuan needs no checker, up to 500,000 a senior teller, up to 5,000,000 a branch manager.
@@ -37,8 +50,18 @@ fn rule() -> Rule {
         channel: Channel::Counter,
         currency: Currency::CNY,
         tiers: vec![
-            tier(5_000_000, Role::Teller, Some(Role::Teller), Role::SeniorTeller),
-            tier(50_000_000, Role::Teller, Some(Role::BranchManager), Role::SeniorTeller),
+            tier(
+                5_000_000,
+                Role::Teller,
+                Some(Role::Teller),
+                Role::SeniorTeller,
+            ),
+            tier(
+                50_000_000,
+                Role::Teller,
+                Some(Role::BranchManager),
+                Role::SeniorTeller,
+            ),
             tier(500_000_000, Role::SeniorTeller, None, Role::BranchManager),
         ],
         exempt_daily_minor: 20_000_000,
@@ -51,29 +74,101 @@ fn decides_by_amount_role_and_daily_total() {
     let cases = [
         (Role::Teller, 5_000_000, 0, Decision::Allowed),
         (Role::Teller, 5_000_000, 15_000_000, Decision::Allowed),
-        (Role::Teller, 5_000_000, 15_000_001, Decision::NeedsChecker(Role::SeniorTeller)),
-        (Role::Teller, 1, i64::MAX, Decision::NeedsChecker(Role::SeniorTeller)),
-        (Role::Teller, 5_000_001, 0, Decision::NeedsChecker(Role::SeniorTeller)),
+        (
+            Role::Teller,
+            5_000_000,
+            15_000_001,
+            Decision::NeedsChecker(Role::SeniorTeller),
+        ),
+        (
+            Role::Teller,
+            1,
+            i64::MAX,
+            Decision::NeedsChecker(Role::SeniorTeller),
+        ),
+        (
+            Role::Teller,
+            5_000_001,
+            0,
+            Decision::NeedsChecker(Role::SeniorTeller),
+        ),
         (Role::BranchManager, 10_000_000, 0, Decision::Allowed),
-        (Role::BranchManager, 20_000_001, 0, Decision::NeedsChecker(Role::BranchManager)),
-        (Role::Teller, 50_000_001, 0, Decision::Denied(MakerDenial::RoleTooLow)),
-        (Role::SeniorTeller, 50_000_001, 0, Decision::NeedsChecker(Role::BranchManager)),
-        (Role::HeadOffice, 500_000_000, 0, Decision::NeedsChecker(Role::HeadOffice)),
-        (Role::HeadOffice, 500_000_001, 0, Decision::Denied(MakerDenial::AboveLimit)),
-        (Role::HeadOffice, 0, 0, Decision::Denied(MakerDenial::Amount)),
-        (Role::HeadOffice, -1, 0, Decision::Denied(MakerDenial::Amount)),
+        (
+            Role::BranchManager,
+            20_000_001,
+            0,
+            Decision::NeedsChecker(Role::BranchManager),
+        ),
+        (
+            Role::Teller,
+            50_000_001,
+            0,
+            Decision::Denied(MakerDenial::RoleTooLow),
+        ),
+        (
+            Role::SeniorTeller,
+            50_000_001,
+            0,
+            Decision::NeedsChecker(Role::BranchManager),
+        ),
+        (
+            Role::HeadOffice,
+            500_000_000,
+            0,
+            Decision::NeedsChecker(Role::HeadOffice),
+        ),
+        (
+            Role::HeadOffice,
+            500_000_001,
+            0,
+            Decision::Denied(MakerDenial::AboveLimit),
+        ),
+        (
+            Role::HeadOffice,
+            0,
+            0,
+            Decision::Denied(MakerDenial::Amount),
+        ),
+        (
+            Role::HeadOffice,
+            -1,
+            0,
+            Decision::Denied(MakerDenial::Amount),
+        ),
     ];
     for (role, minor, today, expected) in cases {
-        assert_eq!(limits.decide(&maker(role), &order(minor), today), expected, "{role:?} {minor} {today}");
+        assert_eq!(
+            limits.decide(&maker(role), &order(minor), today),
+            expected,
+            "{role:?} {minor} {today}"
+        );
     }
-    let dollars = LimitRequest { amount: Money::new(1, "USD".parse().unwrap()), ..order(1) };
-    let by_telephone = LimitRequest { channel: Channel::Telephone, ..order(1) };
-    let reversal = LimitRequest { business: TransactionType::Reversal, ..order(1) };
+    let dollars = LimitRequest {
+        amount: Money::new(1, "USD".parse().unwrap()),
+        ..order(1)
+    };
+    let by_telephone = LimitRequest {
+        channel: Channel::Telephone,
+        ..order(1)
+    };
+    let reversal = LimitRequest {
+        business: TransactionType::Reversal,
+        ..order(1)
+    };
     for other in [dollars, by_telephone, reversal] {
-        assert_eq!(limits.decide(&maker(Role::HeadOffice), &other, 0), Decision::Denied(MakerDenial::NoRule));
+        assert_eq!(
+            limits.decide(&maker(Role::HeadOffice), &other, 0),
+            Decision::Denied(MakerDenial::NoRule)
+        );
     }
-    let foreign = LimitRequest { member: MemberId::new("danling").unwrap(), ..order(1) };
-    assert_eq!(limits.decide(&maker(Role::Teller), &foreign, 0), Decision::Denied(MakerDenial::OtherMember));
+    let foreign = LimitRequest {
+        member: MemberId::new("danling").unwrap(),
+        ..order(1)
+    };
+    assert_eq!(
+        limits.decide(&maker(Role::Teller), &foreign, 0),
+        Decision::Denied(MakerDenial::OtherMember)
+    );
 }
 
 #[test]
@@ -83,13 +178,29 @@ fn enforces_checker_eligibility() {
         (officer("b", Role::BranchManager, "qingshen", "1"), Ok(())),
         (officer("b", Role::HeadOffice, "qingshen", "1"), Ok(())),
         (officer("b", Role::HeadOffice, "qingshen", "2"), Ok(())),
-        (officer("b", Role::BranchManager, "qingshen", "2"), Err(CheckerDenial::OtherBranch)),
-        (officer("b", Role::SeniorTeller, "qingshen", "1"), Err(CheckerDenial::RoleTooLow)),
-        (officer("b", Role::HeadOffice, "danling", "1"), Err(CheckerDenial::OtherMember)),
-        (officer("maker", Role::HeadOffice, "qingshen", "1"), Err(CheckerDenial::SelfApproval)),
+        (
+            officer("b", Role::BranchManager, "qingshen", "2"),
+            Err(CheckerDenial::OtherBranch),
+        ),
+        (
+            officer("b", Role::SeniorTeller, "qingshen", "1"),
+            Err(CheckerDenial::RoleTooLow),
+        ),
+        (
+            officer("b", Role::HeadOffice, "danling", "1"),
+            Err(CheckerDenial::OtherMember),
+        ),
+        (
+            officer("maker", Role::HeadOffice, "qingshen", "1"),
+            Err(CheckerDenial::SelfApproval),
+        ),
     ];
     for (checker, expected) in cases {
-        assert_eq!(check(Role::BranchManager, &maker, &checker), expected, "{checker:?}");
+        assert_eq!(
+            check(Role::BranchManager, &maker, &checker),
+            expected,
+            "{checker:?}"
+        );
     }
     let (manager, senior) = (
         officer("m", Role::BranchManager, "qingshen", "1"),
@@ -100,7 +211,14 @@ fn enforces_checker_eligibility() {
         Err(CheckerDenial::RoleTooLow),
         "checker ranks below maker"
     );
-    assert_eq!(check(Role::Teller, &senior, &officer("t", Role::SeniorTeller, "qingshen", "1")), Ok(()));
+    assert_eq!(
+        check(
+            Role::Teller,
+            &senior,
+            &officer("t", Role::SeniorTeller, "qingshen", "1")
+        ),
+        Ok(())
+    );
 }
 
 #[test]
@@ -114,14 +232,25 @@ fn rejects_inconsistent_rules() {
         with(vec![good[0], good[0]]),
         with(vec![tier(0, Role::Teller, None, Role::SeniorTeller)]),
         with(vec![tier(1, Role::SeniorTeller, None, Role::Teller)]),
-        with(vec![tier(1, Role::SeniorTeller, Some(Role::Teller), Role::SeniorTeller)]),
+        with(vec![tier(
+            1,
+            Role::SeniorTeller,
+            Some(Role::Teller),
+            Role::SeniorTeller,
+        )]),
         // The larger amount has weaker requirements.
-        with(vec![tier(1, Role::Teller, None, Role::HeadOffice), tier(2, Role::Teller, None, Role::Teller)]),
+        with(vec![
+            tier(1, Role::Teller, None, Role::HeadOffice),
+            tier(2, Role::Teller, None, Role::Teller),
+        ]),
         with(vec![
             tier(1, Role::Teller, None, Role::Teller),
             tier(2, Role::Teller, Some(Role::Teller), Role::Teller),
         ]),
-        Rule { exempt_daily_minor: -1, ..rule() },
+        Rule {
+            exempt_daily_minor: -1,
+            ..rule()
+        },
     ];
     for rule in bad {
         assert!(Limits::new(vec![rule.clone()]).is_err(), "{rule:?}");

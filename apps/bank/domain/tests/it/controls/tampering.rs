@@ -1,8 +1,8 @@
 //! Tests that journal verification detects and locates every kind of tampering.
 
 use dujiang_bank_domain::controls::journal::{
-    Actor, AppendError, Approval, Chain, Checkpoint, Digest, JournalAction, JournalId, Record, Tampering,
-    verify,
+    Actor, AppendError, Approval, Chain, Checkpoint, Digest, JournalAction, JournalId, Record,
+    Tampering, verify,
 };
 use jiff::Timestamp;
 use proptest::prelude::*;
@@ -14,7 +14,10 @@ fn journal() -> JournalId {
 
 fn act(n: usize) -> JournalAction {
     JournalAction {
-        actor: Actor { id: format!("teller-{}", n % 3), role: "Teller".into() },
+        actor: Actor {
+            id: format!("teller-{}", n % 3),
+            role: "Teller".into(),
+        },
         at: Timestamp::from_microsecond(1_795_000_000_000_000 + i64::try_from(n).unwrap()).unwrap(),
         name: "account.block".into(),
         kind: "account".into(),
@@ -22,7 +25,10 @@ fn act(n: usize) -> JournalAction {
         before: n.is_multiple_of(2).then(|| r#"{"state":"active"}"#.into()),
         after: Some(format!(r#"{{"state":"冻结","n":{n}}}"#)),
         approval: n.is_multiple_of(5).then(|| Approval {
-            by: Actor { id: "manager".into(), role: "BranchManager".into() },
+            by: Actor {
+                id: "manager".into(),
+                role: "BranchManager".into(),
+            },
             at: Timestamp::from_microsecond(1_795_000_000_000_009).unwrap(),
         }),
     }
@@ -30,7 +36,10 @@ fn act(n: usize) -> JournalAction {
 
 fn build_chain(actions: impl IntoIterator<Item = JournalAction>) -> Vec<Record> {
     let mut chain = Chain::begin(journal());
-    actions.into_iter().map(|action| chain.append(action).unwrap()).collect()
+    actions
+        .into_iter()
+        .map(|action| chain.append(action).unwrap())
+        .collect()
 }
 
 fn records(count: usize) -> Vec<Record> {
@@ -38,7 +47,10 @@ fn records(count: usize) -> Vec<Record> {
 }
 
 fn checkpoint(record: &Record) -> Checkpoint {
-    Checkpoint { number: record.number, digest: record.digest }
+    Checkpoint {
+        number: record.number,
+        digest: record.digest,
+    }
 }
 
 fn number(at: usize) -> u64 {
@@ -57,8 +69,13 @@ fn changes() -> Vec<fn(&mut Record)> {
         |r| r.action.before = Some("{}".into()),
         |r| r.action.after = None,
         |r| {
-            r.action.approval =
-                Some(Approval { by: Actor { id: "m".into(), role: "r".into() }, at: r.action.at });
+            r.action.approval = Some(Approval {
+                by: Actor {
+                    id: "m".into(),
+                    role: "r".into(),
+                },
+                at: r.action.at,
+            });
         },
         |r| r.previous = Digest::from_bytes([7; 32]),
         |r| r.digest = Digest::from_bytes([7; 32]),
@@ -68,25 +85,52 @@ fn changes() -> Vec<fn(&mut Record)> {
 #[test]
 fn accepts_intact_journal() {
     let records = records(10);
-    let intact =
-        verify(&journal(), None, &records, &[checkpoint(&records[6]), checkpoint(&records[2])]).unwrap();
+    let intact = verify(
+        &journal(),
+        None,
+        &records,
+        &[checkpoint(&records[6]), checkpoint(&records[2])],
+    )
+    .unwrap();
     assert_eq!((intact.head, intact.unproven), (checkpoint(&records[9]), 3));
     assert_eq!(verify(&journal(), None, &[], &[]).unwrap().head.number, 0);
     let middle = Some(checkpoint(&records[3]));
-    assert_eq!(verify(&journal(), middle, &records[4..], &[]).unwrap().head, intact.head, "chunked");
-    let forged = Checkpoint { number: 4, digest: Digest::from_bytes([7; 32]) };
+    assert_eq!(
+        verify(&journal(), middle, &records[4..], &[]).unwrap().head,
+        intact.head,
+        "chunked"
+    );
+    let forged = Checkpoint {
+        number: 4,
+        digest: Digest::from_bytes([7; 32]),
+    };
     let elsewhere = verify(&journal(), middle, &records[4..], &[forged]);
     assert_eq!(
         elsewhere,
-        Err(Tampering::Rewritten { after: 0, position: 4 }),
+        Err(Tampering::Rewritten {
+            after: 0,
+            position: 4
+        }),
         "the starting point is verified"
     );
-    let origin = Checkpoint { number: 0, digest: Digest::from_bytes([7; 32]) };
+    let origin = Checkpoint {
+        number: 0,
+        digest: Digest::from_bytes([7; 32]),
+    };
     assert!(verify(&journal(), None, &records, &[origin]).is_err());
-    let end = Some(Checkpoint { number: u64::MAX, ..forged });
-    assert_eq!(verify(&journal(), end, &records, &[]), Err(Tampering::Inserted { position: u64::MAX }));
+    let end = Some(Checkpoint {
+        number: u64::MAX,
+        ..forged
+    });
+    assert_eq!(
+        verify(&journal(), end, &records, &[]),
+        Err(Tampering::Inserted { position: u64::MAX })
+    );
     let other = JournalId::new("unit-2").unwrap();
-    assert_eq!(verify(&other, None, &records, &[]), Err(Tampering::Changed { position: 1 }));
+    assert_eq!(
+        verify(&other, None, &records, &[]),
+        Err(Tampering::Changed { position: 1 })
+    );
 }
 
 #[test]
@@ -106,29 +150,50 @@ fn resumes_after_restart() {
 #[test]
 fn rejects_invalid_actions() {
     let mut chain = Chain::begin(journal());
-    let own = JournalAction { approval: Some(Approval { by: act(1).actor, at: act(1).at }), ..act(1) };
+    let own = JournalAction {
+        approval: Some(Approval {
+            by: act(1).actor,
+            at: act(1).at,
+        }),
+        ..act(1)
+    };
     assert_eq!(chain.append(own), Err(AppendError::SelfApproval));
     assert_eq!(
-        chain.append(JournalAction { name: " ".into(), ..act(1) }),
+        chain.append(JournalAction {
+            name: " ".into(),
+            ..act(1)
+        }),
         Err(AppendError::InvalidField("action name"))
     );
     assert_eq!(
-        chain.append(JournalAction { object: "x".repeat(141), ..act(1) }),
+        chain.append(JournalAction {
+            object: "x".repeat(141),
+            ..act(1)
+        }),
         Err(AppendError::InvalidField("object ID"))
     );
     assert_eq!(
-        chain.append(JournalAction { after: Some("x".repeat(65_537)), ..act(1) }),
+        chain.append(JournalAction {
+            after: Some("x".repeat(65_537)),
+            ..act(1)
+        }),
         Err(AppendError::StateTooLarge)
     );
     assert_eq!(chain.head().number, 0, "nothing was added");
-    assert!(["", "a b", "账", &"x".repeat(64)].iter().all(|name| JournalId::new(*name).is_none()));
+    assert!(
+        ["", "a b", "账", &"x".repeat(64)]
+            .iter()
+            .all(|name| JournalId::new(*name).is_none())
+    );
 }
 
 #[test]
 fn debug_redacts_state() {
     let printed = format!("{:?}", records(2));
     assert!(
-        printed.contains("account.block") && !printed.contains("冻结") && !printed.contains("active"),
+        printed.contains("account.block")
+            && !printed.contains("冻结")
+            && !printed.contains("active"),
         "{printed}"
     );
 }

@@ -3,7 +3,9 @@
 use dujiang_api::Slot;
 use dujiang_bank_domain::end_of_day::day::{RANGES_MAX, SliceExtent};
 use dujiang_bank_domain::end_of_day::{DayError, Phase, Step, UnitDay};
-use dujiang_bank_domain::general_ledger::{BookingEntity, Chart, Event, Mapping, ProductClass, TrialBalance};
+use dujiang_bank_domain::general_ledger::{
+    BookingEntity, Chart, Event, Mapping, ProductClass, TrialBalance,
+};
 use dujiang_bank_domain::parties::{BranchId, MemberId};
 use dujiang_bank_domain::{AccountNumber, Currency, Money};
 use jiff::civil::{Date, date};
@@ -20,42 +22,82 @@ fn account(serial: u64) -> AccountNumber {
 fn run_steps(day: &mut UnitDay) {
     for step in Step::ALL {
         day.start(step, &[]).unwrap();
-        day.advance(day.next_slice(0).unwrap(), SliceExtent::End).unwrap();
+        day.advance(day.next_slice(0).unwrap(), SliceExtent::End)
+            .unwrap();
     }
 }
 
 #[test]
 fn cut_off_opens_next_day() {
     let mut day = UnitDay::begin(MONDAY);
-    assert_eq!((day.open(), day.closing(), day.phase()), (MONDAY, None, Phase::Open));
+    assert_eq!(
+        (day.open(), day.closing(), day.phase()),
+        (MONDAY, None, Phase::Open)
+    );
     assert_eq!(day.cut_off(MONDAY), Ok(MONDAY));
-    assert_eq!((day.open(), day.closing(), day.phase()), (TUESDAY, Some(MONDAY), Phase::Due(Step::Loans)));
+    assert_eq!(
+        (day.open(), day.closing(), day.phase()),
+        (TUESDAY, Some(MONDAY), Phase::Due(Step::Loans))
+    );
     assert_eq!(day.cut_off(TUESDAY), Err(DayError::StillClosing(MONDAY)));
     run_steps(&mut day);
     assert_eq!(day.phase(), Phase::TrialBalance);
     assert_eq!(day.close(&TrialBalance::default()), Ok(MONDAY));
-    assert_eq!((day.open(), day.closing(), day.phase()), (TUESDAY, None, Phase::Open));
+    assert_eq!(
+        (day.open(), day.closing(), day.phase()),
+        (TUESDAY, None, Phase::Open)
+    );
     // Tuesday cannot be cut off on Monday.
-    assert_eq!(day.cut_off(MONDAY), Err(DayError::Ahead { open: TUESDAY, today: MONDAY }));
+    assert_eq!(
+        day.cut_off(MONDAY),
+        Err(DayError::Ahead {
+            open: TUESDAY,
+            today: MONDAY
+        })
+    );
     assert_eq!(day.cut_off(TUESDAY), Ok(TUESDAY));
-    assert_eq!(UnitDay::begin(Date::MAX).cut_off(Date::MAX), Err(DayError::EndOfCalendar(Date::MAX)));
+    assert_eq!(
+        UnitDay::begin(Date::MAX).cut_off(Date::MAX),
+        Err(DayError::EndOfCalendar(Date::MAX))
+    );
 }
 
 #[test]
 fn enforces_step_order() {
     let mut day = UnitDay::begin(MONDAY);
-    assert_eq!(day.start(Step::Loans, &[]), Err(DayError::WrongPhase(Phase::Open)));
-    assert_eq!(day.close(&TrialBalance::default()), Err(DayError::WrongPhase(Phase::Open)));
+    assert_eq!(
+        day.start(Step::Loans, &[]),
+        Err(DayError::WrongPhase(Phase::Open))
+    );
+    assert_eq!(
+        day.close(&TrialBalance::default()),
+        Err(DayError::WrongPhase(Phase::Open))
+    );
     day.cut_off(MONDAY).unwrap();
-    assert_eq!(day.start(Step::Deposits, &[]), Err(DayError::WrongPhase(Phase::Due(Step::Loans))));
-    assert_eq!(day.close(&TrialBalance::default()), Err(DayError::WrongPhase(Phase::Due(Step::Loans))));
+    assert_eq!(
+        day.start(Step::Deposits, &[]),
+        Err(DayError::WrongPhase(Phase::Due(Step::Loans)))
+    );
+    assert_eq!(
+        day.close(&TrialBalance::default()),
+        Err(DayError::WrongPhase(Phase::Due(Step::Loans)))
+    );
     assert_eq!(day.next_slice(0), None);
     day.start(Step::Loans, &[account(5)]).unwrap();
-    assert_eq!(day.start(Step::Loans, &[]), Err(DayError::WrongPhase(Phase::Running(Step::Loans))));
-    day.advance(day.next_slice(1).unwrap(), SliceExtent::End).unwrap();
-    assert_eq!(day.phase(), Phase::Running(Step::Loans), "the other range is not done");
+    assert_eq!(
+        day.start(Step::Loans, &[]),
+        Err(DayError::WrongPhase(Phase::Running(Step::Loans)))
+    );
+    day.advance(day.next_slice(1).unwrap(), SliceExtent::End)
+        .unwrap();
+    assert_eq!(
+        day.phase(),
+        Phase::Running(Step::Loans),
+        "the other range is not done"
+    );
     assert_eq!(day.next_slice(1), None);
-    day.advance(day.next_slice(0).unwrap(), SliceExtent::End).unwrap();
+    day.advance(day.next_slice(0).unwrap(), SliceExtent::End)
+        .unwrap();
     assert_eq!(day.phase(), Phase::Due(Step::Deposits));
 }
 
@@ -65,7 +107,10 @@ fn rejects_stale_slice() {
     day.cut_off(MONDAY).unwrap();
     day.start(Step::Loans, &[account(5), account(9)]).unwrap();
     let slice = day.next_slice(1).unwrap();
-    assert_eq!((slice.after, slice.through), (Some(account(5)), Some(account(9))));
+    assert_eq!(
+        (slice.after, slice.through),
+        (Some(account(5)), Some(account(9)))
+    );
     for outside in [account(5), account(3), account(10)] {
         assert_eq!(
             day.clone().advance(slice, SliceExtent::Account(outside)),
@@ -73,9 +118,13 @@ fn rejects_stale_slice() {
             "{outside}"
         );
     }
-    day.advance(slice, SliceExtent::Account(account(7))).unwrap();
+    day.advance(slice, SliceExtent::Account(account(7)))
+        .unwrap();
     let before = day.clone();
-    assert_eq!(day.advance(slice, SliceExtent::Account(account(8))), Err(DayError::Stale));
+    assert_eq!(
+        day.advance(slice, SliceExtent::Account(account(8))),
+        Err(DayError::Stale)
+    );
     assert_eq!(day.advance(slice, SliceExtent::End), Err(DayError::Stale));
     assert_eq!(day, before, "a rejected slice changes nothing");
     assert_eq!(day.next_slice(1).unwrap().after, Some(account(7)));
@@ -91,16 +140,26 @@ fn ranges_cover_all_accounts_once() {
     let mut day = UnitDay::begin(MONDAY);
     day.cut_off(MONDAY).unwrap();
     let many: Vec<_> = (0..RANGES_MAX as u64).map(account).collect();
-    for bad in [&[account(9), account(5)][..], &[account(5), account(5)], &many] {
+    for bad in [
+        &[account(9), account(5)][..],
+        &[account(5), account(5)],
+        &many,
+    ] {
         assert_eq!(day.start(Step::Loans, bad), Err(DayError::InvalidRanges));
     }
     day.start(Step::Loans, &[account(5), account(9)]).unwrap();
     for serial in 0..20 {
         let within = |range: &&dujiang_bank_domain::end_of_day::day::Range| {
             range.after.is_none_or(|after| account(serial) > after)
-                && range.through.is_none_or(|through| account(serial) <= through)
+                && range
+                    .through
+                    .is_none_or(|through| account(serial) <= through)
         };
-        assert_eq!(day.ranges().iter().filter(within).count(), 1, "account {serial}");
+        assert_eq!(
+            day.ranges().iter().filter(within).count(),
+            1,
+            "account {serial}"
+        );
     }
 }
 
@@ -108,18 +167,25 @@ fn ranges_cover_all_accounts_once() {
 fn imbalance_prevents_close() {
     let chart = Chart::standard().unwrap();
     let mapping = Mapping::standard(&chart).unwrap();
-    let entity =
-        BookingEntity { member: MemberId::new("qingshen").unwrap(), branch: BranchId::new("1").unwrap() };
+    let entity = BookingEntity {
+        member: MemberId::new("qingshen").unwrap(),
+        branch: BranchId::new("1").unwrap(),
+    };
     let money = Money::new(100, Currency::CNY);
     let class = ProductClass::new("personal-current");
-    let entries = mapping.entries(Event::CashDeposit, &entity, &class, None, money).unwrap();
+    let entries = mapping
+        .entries(Event::CashDeposit, &entity, &class, None, money)
+        .unwrap();
     let mut day = UnitDay::begin(MONDAY);
     day.cut_off(MONDAY).unwrap();
     run_steps(&mut day);
     let half = TrialBalance::of(&chart, &entries[..1]).unwrap();
     assert!(matches!(day.close(&half), Err(DayError::Unbalanced(off)) if off.len() == 1));
     assert_eq!(day.phase(), Phase::TrialBalance);
-    assert_eq!(day.close(&TrialBalance::of(&chart, &entries).unwrap()), Ok(MONDAY));
+    assert_eq!(
+        day.close(&TrialBalance::of(&chart, &entries).unwrap()),
+        Ok(MONDAY)
+    );
 }
 
 #[test]
@@ -127,7 +193,8 @@ fn state_round_trips() {
     let mut day = UnitDay::begin(MONDAY);
     day.cut_off(MONDAY).unwrap();
     day.start(Step::Loans, &[account(5)]).unwrap();
-    day.advance(day.next_slice(0).unwrap(), SliceExtent::Account(account(2))).unwrap();
+    day.advance(day.next_slice(0).unwrap(), SliceExtent::Account(account(2)))
+        .unwrap();
     let stored = serde_json::to_string(&day).unwrap();
     assert_eq!(serde_json::from_str::<UnitDay>(&stored).unwrap(), day);
     assert!(serde_json::from_str::<UnitDay>(&stored.replace("cursor", "course")).is_err());

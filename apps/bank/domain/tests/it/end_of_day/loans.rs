@@ -8,7 +8,9 @@ use dujiang_bank_domain::end_of_day::loans::{
 };
 use dujiang_bank_domain::end_of_day::posting::{AccountRef, PostingKind};
 use dujiang_bank_domain::end_of_day::{PostingRules, ProcessingError, SliceError};
-use dujiang_bank_domain::general_ledger::{BookingEntity, Chart, Mapping, ProductClass, TrialBalance};
+use dujiang_bank_domain::general_ledger::{
+    BookingEntity, Chart, Mapping, ProductClass, TrialBalance,
+};
 use dujiang_bank_domain::parties::{BranchId, MemberId};
 use dujiang_bank_domain::rules::calendar::{BusinessDayConvention, BusinessDays};
 use dujiang_bank_domain::rules::loan::allocation::{AllocationOrder, DebtComponent, Sequence};
@@ -68,7 +70,10 @@ fn loan(grace_days: u16) -> LoanRow {
             floating: None,
             business_days: None,
             penalty,
-            order: AllocationOrder { kinds: DebtComponent::ALL.to_vec(), sequence: Sequence::KindFirst },
+            order: AllocationOrder {
+                kinds: DebtComponent::ALL.to_vec(),
+                sequence: Sequence::KindFirst,
+            },
             credit: None,
         },
         repaid_from: Some(source()),
@@ -85,24 +90,57 @@ fn posted() -> PostedRates {
 }
 
 fn risk() -> RiskTables {
-    serde_json::from_str(include_str!("../../../../../../examples/tables/loan-risk.json")).unwrap()
+    serde_json::from_str(include_str!(
+        "../../../../../../examples/tables/loan-risk.json"
+    ))
+    .unwrap()
 }
 
 /// Friday, 10 July, and Monday, 13 July, are closed; Sunday, 12 July, is not.
 fn holidays() -> BusinessDays {
-    BusinessDays { closed: [DUE, date(2026, 7, 13)].into(), open: [date(2026, 7, 12)].into() }
+    BusinessDays {
+        closed: [DUE, date(2026, 7, 13)].into(),
+        open: [date(2026, 7, 12)].into(),
+    }
 }
 
 fn close(day: Date, row: &LoanRow, balance: i64) -> Result<(LoanSlice, i64), SliceError> {
     let chart = Chart::standard().unwrap();
     let mapping = Mapping::standard(&chart).unwrap();
     let mut available = BTreeMap::from([(source().account, balance)]);
-    let ledger = PostingRules { chart: &chart, mapping: &mapping };
-    let reference = LoanParameters { risk: &risk(), holidays: &holidays(), rates: &posted() };
-    let slice = close_day(day, std::slice::from_ref(row), &mut available, reference, ledger)?;
-    let entries = slice.postings.iter().flat_map(|posting| &posting.lines).map(|line| &line.entry);
-    assert!(TrialBalance::of(&chart, entries).unwrap().imbalances().is_empty());
-    assert!(slice.postings.iter().all(|posting| posting.lines.len() <= 16 && posting.booked_on == day));
+    let ledger = PostingRules {
+        chart: &chart,
+        mapping: &mapping,
+    };
+    let reference = LoanParameters {
+        risk: &risk(),
+        holidays: &holidays(),
+        rates: &posted(),
+    };
+    let slice = close_day(
+        day,
+        std::slice::from_ref(row),
+        &mut available,
+        reference,
+        ledger,
+    )?;
+    let entries = slice
+        .postings
+        .iter()
+        .flat_map(|posting| &posting.lines)
+        .map(|line| &line.entry);
+    assert!(
+        TrialBalance::of(&chart, entries)
+            .unwrap()
+            .imbalances()
+            .is_empty()
+    );
+    assert!(
+        slice
+            .postings
+            .iter()
+            .all(|posting| posting.lines.len() <= 16 && posting.booked_on == day)
+    );
     Ok((slice, balance - available[&source().account]))
 }
 
@@ -111,7 +149,10 @@ fn run_until(row: &mut LoanRow, until: Date, funds: &[(Date, i64)]) -> Vec<i64> 
     let mut collected = Vec::new();
     while row.state.until <= until {
         let day = row.state.until;
-        let balance = funds.iter().find(|(on, _)| *on == day).map_or(0, |(_, balance)| *balance);
+        let balance = funds
+            .iter()
+            .find(|(on, _)| *on == day)
+            .map_or(0, |(_, balance)| *balance);
         let (slice, amount) = close(day, row, balance).unwrap();
         row.state = slice.states[0].1.clone();
         if balance > 0 {
@@ -124,9 +165,25 @@ fn run_until(row: &mut LoanRow, until: Date, funds: &[(Date, i64)]) -> Vec<i64> 
 #[test]
 fn collects_only_amount_due() {
     let mut row = loan(0);
-    assert_eq!(run_until(&mut row, DUE, &[(date(2026, 7, 9), 999_999), (DUE, 999_999)]), [0, 101_000]);
-    assert_eq!((row.state.outstanding_minor(), row.state.class), (Ok(0), RiskClass::Normal));
-    assert_eq!((row.state.booked.interest_minor, row.state.booked.penalty_minor), (1_000, 0));
+    assert_eq!(
+        run_until(
+            &mut row,
+            DUE,
+            &[(date(2026, 7, 9), 999_999), (DUE, 999_999)]
+        ),
+        [0, 101_000]
+    );
+    assert_eq!(
+        (row.state.outstanding_minor(), row.state.class),
+        (Ok(0), RiskClass::Normal)
+    );
+    assert_eq!(
+        (
+            row.state.booked.interest_minor,
+            row.state.booked.penalty_minor
+        ),
+        (1_000, 0)
+    );
     assert_eq!(row.state.booked.provision_minor, 0, "provision is released");
 }
 
@@ -135,8 +192,11 @@ fn posts_repayment_across_branches() {
     let mut row = loan(0);
     run_until(&mut row, date(2026, 7, 9), &[]);
     let (slice, _) = close(DUE, &row, 50_000).unwrap();
-    let repayment: Vec<_> =
-        slice.postings.iter().filter(|posting| posting.key.kind == PostingKind::Repayment).collect();
+    let repayment: Vec<_> = slice
+        .postings
+        .iter()
+        .filter(|posting| posting.key.kind == PostingKind::Repayment)
+        .collect();
     let lines: Vec<_> = repayment[0]
         .lines
         .iter()
@@ -151,8 +211,9 @@ fn posts_repayment_across_branches() {
         })
         .collect();
     let (from, to) = (Some(source().account), Some(row.account_ref.account));
-    let line =
-        |account, branch: &str, code: &str, minor| (account, branch.to_owned(), code.to_owned(), minor);
+    let line = |account, branch: &str, code: &str, minor| {
+        (account, branch.to_owned(), code.to_owned(), minor)
+    };
     let expected = [
         line(from, "1", "201101", 1_000),
         line(to, "2", "113201", 1_000),
@@ -168,10 +229,20 @@ fn posts_repayment_across_branches() {
 
 #[test]
 fn accrues_straight_line() {
-    for (days, accrued) in [(0, 33), (1, 67), (10, 367), (28, 967), (29, 1_000), (30, 1_000)] {
+    for (days, accrued) in [
+        (0, 33),
+        (1, 67),
+        (10, 367),
+        (28, 967),
+        (29, 1_000),
+        (30, 1_000),
+    ] {
         let mut row = loan(0);
         run_until(&mut row, DRAWN + days.days(), &[]);
-        assert_eq!(row.state.booked.interest_minor, accrued, "after {days} days");
+        assert_eq!(
+            row.state.booked.interest_minor, accrued,
+            "after {days} days"
+        );
     }
 }
 
@@ -224,19 +295,45 @@ fn classifies_and_suspends_accrual() {
         let booked = row.state.booked;
         assert_eq!(row.state.class, class, "{days} days late");
         assert_eq!(
-            (booked.interest_minor, booked.penalty_minor, booked.provision_minor),
+            (
+                booked.interest_minor,
+                booked.penalty_minor,
+                booked.provision_minor
+            ),
             (interest, penalty, provision),
             "{days} days late"
         );
     }
     // Income is recognized on receipt, penalty first. Full payment restores the normal class.
     let days = |days: i64| DUE + days.days();
-    assert_eq!(run_until(&mut row, days(362), &[(days(362), 10_000)]), [10_000]);
-    assert_eq!((row.state.booked.penalty_minor, row.state.booked.interest_minor), (10_000, 0));
+    assert_eq!(
+        run_until(&mut row, days(362), &[(days(362), 10_000)]),
+        [10_000]
+    );
+    assert_eq!(
+        (
+            row.state.booked.penalty_minor,
+            row.state.booked.interest_minor
+        ),
+        (10_000, 0)
+    );
     let rest = run_until(&mut row, days(363), &[(days(363), 999_999)])[0];
-    assert_eq!(rest, 101_000 + 363 * 101 / 2 + 1 - 10_000, "363 days at 50.5 fen, a half up");
-    assert_eq!((row.state.class, row.state.booked.provision_minor), (RiskClass::Normal, 0));
-    assert_eq!((row.state.booked.interest_minor, row.state.outstanding_minor()), (1_000, Ok(0)));
+    assert_eq!(
+        rest,
+        101_000 + 363 * 101 / 2 + 1 - 10_000,
+        "363 days at 50.5 fen, a half up"
+    );
+    assert_eq!(
+        (row.state.class, row.state.booked.provision_minor),
+        (RiskClass::Normal, 0)
+    );
+    assert_eq!(
+        (
+            row.state.booked.interest_minor,
+            row.state.outstanding_minor()
+        ),
+        (1_000, Ok(0))
+    );
 }
 
 #[test]
@@ -253,7 +350,11 @@ fn due_date_adjustment_keeps_interest() {
             let mut row = loan(0);
             row.agreement.business_days = convention;
             let (eve, day) = (payable.yesterday().unwrap(), payable + late.days());
-            assert_eq!(run_until(&mut row, eve, &[(eve, 999_999)]), [0], "{convention:?}: nothing is due");
+            assert_eq!(
+                run_until(&mut row, eve, &[(eve, 999_999)]),
+                [0],
+                "{convention:?}: nothing is due"
+            );
             assert_eq!(
                 run_until(&mut row, day, &[(day, 999_999)]),
                 [collected],
@@ -267,7 +368,10 @@ fn due_date_adjustment_keeps_interest() {
 
 #[test]
 fn rejects_prepayment_during_adjustment() {
-    let terms = LoanTerms { periods: 2, ..loan(0).agreement.terms };
+    let terms = LoanTerms {
+        periods: 2,
+        ..loan(0).agreement.terms
+    };
     let rows = schedule(&terms, Money::new(100_000, Currency::CNY), DRAWN, None).unwrap();
     let early = PrepaymentTerms {
         fee: "0%".parse().unwrap(),
@@ -278,12 +382,25 @@ fn rejects_prepayment_during_adjustment() {
     let mut row = loan(0);
     row.agreement.business_days = Some(BusinessDayConvention::Following);
     (row.agreement.terms, row.state) = (terms, LoanState::term_loan(DRAWN, &rows));
-    for (on, until) in [(date(2026, 7, 9), None), (DUE, Some(date(2026, 7, 12))), (date(2026, 7, 13), None)] {
-        run_until(&mut row, on.yesterday().unwrap(), &[(date(2026, 7, 12), 999_999)]);
-        let result = row.state.clone().prepay(&row.agreement, (&early, DRAWN), on, Some(1_000), &posted());
+    for (on, until) in [
+        (date(2026, 7, 9), None),
+        (DUE, Some(date(2026, 7, 12))),
+        (date(2026, 7, 13), None),
+    ] {
+        run_until(
+            &mut row,
+            on.yesterday().unwrap(),
+            &[(date(2026, 7, 12), 999_999)],
+        );
+        let result =
+            row.state
+                .clone()
+                .prepay(&row.agreement, (&early, DRAWN), on, Some(1_000), &posted());
         match (result, until) {
             (Ok(_), None) => {}
-            (Err(ProcessingError::DueDateAdjusted { until }), Some(expected)) => assert_eq!(until, expected),
+            (Err(ProcessingError::DueDateAdjusted { until }), Some(expected)) => {
+                assert_eq!(until, expected)
+            }
             (result, _) => panic!("{on}: {result:?}"),
         }
     }
@@ -292,20 +409,36 @@ fn rejects_prepayment_during_adjustment() {
 #[test]
 fn repricing_updates_interest_and_penalty() {
     let drawn = date(2026, 12, 10);
-    let rate = RateSource::Posted { name: "lpr".into(), spread: "0%".parse().unwrap() };
+    let rate = RateSource::Posted {
+        name: "lpr".into(),
+        spread: "0%".parse().unwrap(),
+    };
     // 22 days at 12 % and 9 at 6 % are 883.3 fen; a day late costs 100,883 fen at 9 %.
     for (days, collected) in [(0, 100_883), (1, 100_908)] {
         let mut row = loan(0);
-        let rows = schedule(&row.agreement.terms, Money::new(100_000, Currency::CNY), drawn, None).unwrap();
+        let rows = schedule(
+            &row.agreement.terms,
+            Money::new(100_000, Currency::CNY),
+            drawn,
+            None,
+        )
+        .unwrap();
         row.state = LoanState::term_loan(drawn, &rows);
-        row.agreement.floating =
-            Some(FloatingRate { rate: rate.clone(), repricing: Repricing::NewYear, drawn });
+        row.agreement.floating = Some(FloatingRate {
+            rate: rate.clone(),
+            repricing: Repricing::NewYear,
+            drawn,
+        });
         run_until(&mut row, date(2026, 12, 31), &[]);
         assert_eq!(row.state.dues[0].instalment.interest_minor, 1_033);
         run_until(&mut row, date(2027, 1, 1), &[]);
         assert_eq!(row.state.dues[0].instalment.interest_minor, 883);
         let day = date(2027, 1, 10) + days.days();
-        assert_eq!(run_until(&mut row, day, &[(day, 999_999)]), [collected], "{days} days late");
+        assert_eq!(
+            run_until(&mut row, day, &[(day, 999_999)]),
+            [collected],
+            "{days} days late"
+        );
     }
 }
 
@@ -325,16 +458,34 @@ fn processes_each_day_once() {
 fn loans_share_repayment_account() {
     let mut first = loan(0);
     run_until(&mut first, date(2026, 7, 9), &[]);
-    let second = LoanRow { account_ref: test_account(3, "1", "farmer-loan"), ..first.clone() };
+    let second = LoanRow {
+        account_ref: test_account(3, "1", "farmer-loan"),
+        ..first.clone()
+    };
     let chart = Chart::standard().unwrap();
     let mapping = Mapping::standard(&chart).unwrap();
     let mut available = BTreeMap::from([(source().account, 150_000)]);
-    let ledger = PostingRules { chart: &chart, mapping: &mapping };
-    let reference = LoanParameters { risk: &risk(), holidays: &holidays(), rates: &posted() };
+    let ledger = PostingRules {
+        chart: &chart,
+        mapping: &mapping,
+    };
+    let reference = LoanParameters {
+        risk: &risk(),
+        holidays: &holidays(),
+        rates: &posted(),
+    };
     let slice = close_day(DUE, &[first, second], &mut available, reference, ledger).unwrap();
     assert_eq!(available[&source().account], 0);
-    let left: Vec<_> = slice.states.iter().map(|(_, state)| state.outstanding_minor().unwrap()).collect();
-    assert_eq!(left, [0, 52_000], "the second loan receives the remaining funds");
+    let left: Vec<_> = slice
+        .states
+        .iter()
+        .map(|(_, state)| state.outstanding_minor().unwrap())
+        .collect();
+    assert_eq!(
+        left,
+        [0, 52_000],
+        "the second loan receives the remaining funds"
+    );
 }
 
 /// Revolving credit at 12 %, billed on the 20th with a 10 % minimum payment.
@@ -350,9 +501,16 @@ fn credit() -> LoanRow {
         tax: None,
         overdraft: None,
     };
-    let share = FeeAmount::Share { rate: "10%".parse().unwrap(), min_minor: 5_000, max_minor: None };
+    let share = FeeAmount::Share {
+        rate: "10%".parse().unwrap(),
+        min_minor: 5_000,
+        max_minor: None,
+    };
     let mut row = loan(0);
-    row.agreement.credit = Some(CreditTerms { interest, minimum_payment: share });
+    row.agreement.credit = Some(CreditTerms {
+        interest,
+        minimum_payment: share,
+    });
     row.state = LoanState::credit_line(DRAWN, Currency::CNY);
     row
 }
@@ -364,11 +522,27 @@ fn bills_revolving_credit_monthly() {
     // Eleven days of 100,000 fen at 12 % are 366.7 fen; a tenth is to be paid by the next bill.
     run_until(&mut row, date(2026, 6, 20), &[(date(2026, 6, 20), 999_999)]);
     let bill = row.state.dues[0].instalment;
-    assert_eq!((bill.due, bill.principal_minor, bill.interest_minor), (date(2026, 7, 20), 10_000, 367));
-    assert_eq!((row.state.booked.interest_minor, row.state.booked.provision_minor), (367, 1_000));
+    assert_eq!(
+        (bill.due, bill.principal_minor, bill.interest_minor),
+        (date(2026, 7, 20), 10_000, 367)
+    );
+    assert_eq!(
+        (
+            row.state.booked.interest_minor,
+            row.state.booked.provision_minor
+        ),
+        (367, 1_000)
+    );
     // An early overpayment covers billed amounts first.
-    let paid = row.state.repay(&row.agreement, date(2026, 6, 21), 30_367).unwrap();
-    let kinds: Vec<_> = paid.paid.iter().map(|paid| (paid.kind, paid.minor)).collect();
+    let paid = row
+        .state
+        .repay(&row.agreement, date(2026, 6, 21), 30_367)
+        .unwrap();
+    let kinds: Vec<_> = paid
+        .paid
+        .iter()
+        .map(|paid| (paid.kind, paid.minor))
+        .collect();
     assert_eq!(
         kinds,
         [
@@ -377,14 +551,23 @@ fn bills_revolving_credit_monthly() {
             (DebtComponent::Principal, 20_000)
         ]
     );
-    assert_eq!((paid.unallocated_minor, row.state.outstanding_minor()), (0, Ok(70_000)));
+    assert_eq!(
+        (paid.unallocated_minor, row.state.outstanding_minor()),
+        (0, Ok(70_000))
+    );
     // 30 days of 70,000 fen is 700, plus the carried remainder.
     run_until(&mut row, date(2026, 7, 20), &[(date(2026, 7, 20), 999_999)]);
     let bill = row.state.dues[1].instalment;
-    assert_eq!((bill.due, bill.principal_minor, bill.interest_minor), (date(2026, 8, 20), 7_000, 700));
+    assert_eq!(
+        (bill.due, bill.principal_minor, bill.interest_minor),
+        (date(2026, 8, 20), 7_000, 700)
+    );
     // Unpaid: arrears accrue penalty interest, the rest regular interest, and drawing is blocked.
     run_until(&mut row, date(2026, 8, 20), &[]);
-    assert!(matches!(row.state.draw(date(2026, 8, 21), 1), Err(ProcessingError::PaymentDue { .. })));
+    assert!(matches!(
+        row.state.draw(date(2026, 8, 21), 1),
+        Err(ProcessingError::PaymentDue { .. })
+    ));
     let bill = row.state.dues[2].instalment;
     // 30 days of 70,000 and one, the due date, of 63,000.
     assert_eq!((bill.principal_minor, bill.interest_minor), (6_300, 721));
@@ -393,11 +576,18 @@ fn bills_revolving_credit_monthly() {
         Ok(0),
         "a day of 7,700 fen at 18 %, unless it is paid on that day"
     );
-    let all = row.state.repay(&row.agreement, date(2026, 8, 21), 999_999).unwrap();
+    let all = row
+        .state
+        .repay(&row.agreement, date(2026, 8, 21), 999_999)
+        .unwrap();
     assert_eq!(all.unallocated_minor, 999_999 - 70_000 - 700 - 721 - 4);
     run_until(&mut row, date(2026, 9, 20), &[]);
     assert_eq!(
-        (row.state.outstanding_minor(), row.state.booked.provision_minor, row.state.dues.len()),
+        (
+            row.state.outstanding_minor(),
+            row.state.booked.provision_minor,
+            row.state.dues.len()
+        ),
         (Ok(0), 0, 3)
     );
 }
@@ -408,12 +598,24 @@ fn unbilled_interest_counts_as_debt() {
     assert_eq!(row.state.has_debt(), Ok(false));
     row.state.draw(DRAWN, 100_000).unwrap();
     run_until(&mut row, DRAWN, &[]);
-    row.state.repay(&row.agreement, date(2026, 6, 11), 100_000).unwrap();
-    assert_eq!((row.state.outstanding_minor(), row.state.has_debt()), (Ok(0), Ok(true)), "33 fen of a day");
+    row.state
+        .repay(&row.agreement, date(2026, 6, 11), 100_000)
+        .unwrap();
+    assert_eq!(
+        (row.state.outstanding_minor(), row.state.has_debt()),
+        (Ok(0), Ok(true)),
+        "33 fen of a day"
+    );
     run_until(&mut row, date(2026, 6, 20), &[]);
     assert_eq!(row.state.has_debt(), Ok(true), "billed");
-    row.state.repay(&row.agreement, date(2026, 6, 21), 33).unwrap();
-    assert_eq!(row.state.has_debt(), Ok(false), "a third of a fen is never billed");
+    row.state
+        .repay(&row.agreement, date(2026, 6, 21), 33)
+        .unwrap();
+    assert_eq!(
+        row.state.has_debt(),
+        Ok(false),
+        "a third of a fen is never billed"
+    );
 
     let mut row = loan(0);
     assert_eq!(row.state.has_debt(), Ok(true));
@@ -439,45 +641,82 @@ fn prepayment_charges_interest_and_reschedules() {
         min_minor: 10_000,
         effect: then,
     };
-    for (then, instalments) in
-        [(PrepaymentEffect::ShorterTerm, 6), (PrepaymentEffect::SmallerInstalments, 11)]
-    {
+    for (then, instalments) in [
+        (PrepaymentEffect::ShorterTerm, 6),
+        (PrepaymentEffect::SmallerInstalments, 11),
+    ] {
         let mut row = loan(0);
         (row.agreement.terms, row.state) = (terms, LoanState::term_loan(DRAWN, &rows));
         let on = date(2026, 7, 25);
         run_until(&mut row, on.yesterday().unwrap(), &[(DUE, 999_999)]);
         let left = row.state.outstanding_minor().unwrap();
         let agreement = row.agreement.clone();
-        let result =
-            row.state.prepay(&agreement, (&early(then), DRAWN), on, Some(500_000), &posted()).unwrap();
+        let result = row
+            .state
+            .prepay(
+                &agreement,
+                (&early(then), DRAWN),
+                on,
+                Some(500_000),
+                &posted(),
+            )
+            .unwrap();
         // Fifteen days of 5,000 yuan at 12 %, and one percent.
         assert_eq!((result.interest_minor, result.fee_minor), (2_500, 5_000));
         assert_eq!(row.state.outstanding_minor(), Ok(left - 500_000));
         assert_eq!(
-            row.state.dues.iter().filter(|due| due.instalment.due > on).count(),
+            row.state
+                .dues
+                .iter()
+                .filter(|due| due.instalment.due > on)
+                .count(),
             instalments,
             "{then:?}"
         );
-        let numbers: Vec<u16> = row.state.dues.iter().map(|due| due.instalment.number).collect();
+        let numbers: Vec<u16> = row
+            .state
+            .dues
+            .iter()
+            .map(|due| due.instalment.number)
+            .collect();
         assert!(numbers.is_sorted_by(|a, b| a < b), "{numbers:?}");
         // After six months, full prepayment is free.
         let on = date(2026, 12, 10);
-        let dates: Vec<_> = (8..=12).map(|month| (date(2026, month, 10), 999_999)).collect();
+        let dates: Vec<_> = (8..=12)
+            .map(|month| (date(2026, month, 10), 999_999))
+            .collect();
         run_until(&mut row, on, &dates);
         let on = date(2026, 12, 11);
-        let result = row.state.prepay(&agreement, (&early(then), DRAWN), on, None, &posted()).unwrap();
+        let result = row
+            .state
+            .prepay(&agreement, (&early(then), DRAWN), on, None, &posted())
+            .unwrap();
         assert_eq!(result.fee_minor, 0);
         assert_eq!(row.state.outstanding_minor(), Ok(0));
         run_until(&mut row, date(2026, 12, 12), &[]);
-        let (booked, paid) =
-            (row.state.booked, row.state.dues.iter().map(|due| due.interest_paid_minor).sum());
+        let (booked, paid) = (
+            row.state.booked,
+            row.state
+                .dues
+                .iter()
+                .map(|due| due.interest_paid_minor)
+                .sum(),
+        );
         assert_eq!((booked.interest_minor, booked.provision_minor), (paid, 0));
     }
     // Amounts due must be paid before a prepayment.
     let mut row = loan(0);
     run_until(&mut row, DUE, &[]);
     let agreement = row.agreement.clone();
-    let (terms, late) = (early(PrepaymentEffect::ShorterTerm), DUE.tomorrow().unwrap());
-    let cause = row.state.prepay(&agreement, (&terms, DRAWN), late, None, &posted());
-    assert!(matches!(cause, Err(ProcessingError::PaymentDue { .. })), "{cause:?}");
+    let (terms, late) = (
+        early(PrepaymentEffect::ShorterTerm),
+        DUE.tomorrow().unwrap(),
+    );
+    let cause = row
+        .state
+        .prepay(&agreement, (&terms, DRAWN), late, None, &posted());
+    assert!(
+        matches!(cause, Err(ProcessingError::PaymentDue { .. })),
+        "{cause:?}"
+    );
 }

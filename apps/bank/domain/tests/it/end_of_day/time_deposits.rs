@@ -4,7 +4,9 @@ use dujiang_api::Slot;
 use dujiang_bank_domain::end_of_day::posting::{AccountRef, PostingKind};
 use dujiang_bank_domain::end_of_day::time_deposits::{Holding, TimeDeposit, accrue};
 use dujiang_bank_domain::end_of_day::{Posting, PostingRules, ProcessingError};
-use dujiang_bank_domain::general_ledger::{BookingEntity, Chart, Mapping, ProductClass, Side, TrialBalance};
+use dujiang_bank_domain::general_ledger::{
+    BookingEntity, Chart, Mapping, ProductClass, Side, TrialBalance,
+};
 use dujiang_bank_domain::parties::{BranchId, MemberId};
 use dujiang_bank_domain::rules::PostedRates;
 use dujiang_bank_domain::rules::calendar::{BusinessDayConvention, BusinessDays};
@@ -77,9 +79,17 @@ impl Fixture<'_> {
     fn run_until(&mut self, day: Date) {
         let (chart, mapping) = tables();
         while self.today < day && self.holding.is_some() {
-            let ledger = PostingRules { chart: &chart, mapping: &mapping };
-            let mut slice =
-                accrue(self.today, &[self.deposit()], (&self.posted, &self.holidays), ledger).unwrap();
+            let ledger = PostingRules {
+                chart: &chart,
+                mapping: &mapping,
+            };
+            let mut slice = accrue(
+                self.today,
+                &[self.deposit()],
+                (&self.posted, &self.holidays),
+                ledger,
+            )
+            .unwrap();
             self.postings.append(&mut slice.postings);
             if let Some((_, next)) = slice.matured.pop() {
                 self.holding = next;
@@ -90,8 +100,13 @@ impl Fixture<'_> {
 
     fn withdraw(&mut self, minor: i64) -> Result<i64, ProcessingError> {
         let (chart, mapping) = tables();
-        let ledger = PostingRules { chart: &chart, mapping: &mapping };
-        let mut result = self.deposit().withdraw(minor, self.today, &self.posted, ledger)?;
+        let ledger = PostingRules {
+            chart: &chart,
+            mapping: &mapping,
+        };
+        let mut result = self
+            .deposit()
+            .withdraw(minor, self.today, &self.posted, ledger)?;
         self.postings.append(&mut result.postings);
         self.holding = result.remaining;
         Ok(result.interest_minor)
@@ -99,15 +114,30 @@ impl Fixture<'_> {
 
     /// Returns the net credit of a GL code.
     fn net_credit(&self, code: &str) -> i64 {
-        let lines = self.postings.iter().flat_map(|posting| &posting.lines).map(|line| &line.entry);
+        let lines = self
+            .postings
+            .iter()
+            .flat_map(|posting| &posting.lines)
+            .map(|line| &line.entry);
         let lines = lines.filter(|entry| entry.code.to_string() == code);
-        lines.map(|entry| entry.amount.minor * if entry.side == Side::Credit { 1 } else { -1 }).sum()
+        lines
+            .map(|entry| entry.amount.minor * if entry.side == Side::Credit { 1 } else { -1 })
+            .sum()
     }
 
     fn check(&self) {
         let (chart, _) = tables();
-        let entries = self.postings.iter().flat_map(|posting| &posting.lines).map(|line| &line.entry);
-        assert!(TrialBalance::of(&chart, entries).unwrap().imbalances().is_empty());
+        let entries = self
+            .postings
+            .iter()
+            .flat_map(|posting| &posting.lines)
+            .map(|line| &line.entry);
+        assert!(
+            TrialBalance::of(&chart, entries)
+                .unwrap()
+                .imbalances()
+                .is_empty()
+        );
     }
 }
 
@@ -131,16 +161,34 @@ fn open(kind: &ProductKind, on: Date, months: u16, renews: bool) -> Fixture<'_> 
     let holding = match kind {
         ProductKind::FixedTerm { count, .. } => {
             let rate = if months == 12 { "1.5%" } else { "1.2%" }.parse().unwrap();
-            let deposit = FixedDeposit { principal, opened: on, months, rate, count: *count, ends: None };
+            let deposit = FixedDeposit {
+                principal,
+                opened: on,
+                months,
+                rate,
+                count: *count,
+                ends: None,
+            };
             Holding::FixedTerm { deposit, renews }
         }
         _ => Holding::Notice {
-            deposit: NoticeDeposit { principal, opened: on, lapsed: Vec::new() },
+            deposit: NoticeDeposit {
+                principal,
+                opened: on,
+                lapsed: Vec::new(),
+            },
             notice: None,
         },
     };
     let holidays = BusinessDays::default();
-    Fixture { kind, posted, holidays, holding: Some(holding), today: on, postings: Vec::new() }
+    Fixture {
+        kind,
+        posted,
+        holidays,
+        holding: Some(holding),
+        today: on,
+        postings: Vec::new(),
+    }
 }
 
 #[test]
@@ -159,12 +207,29 @@ fn pays_out_at_maturity() {
         assert!(fixture.holding.is_some(), "{opened}");
         fixture.run_until(matures.tomorrow().unwrap());
         fixture.check();
-        let paid = fixture.postings.iter().filter(|posting| posting.key.kind != PostingKind::DepositAccrual);
-        assert!(paid.clone().all(|posting| (posting.booked_on, posting.value_on) == (matures, matures)));
-        assert_eq!((fixture.holding.is_none(), paid.count()), (true, 3), "interest, tax and principal");
+        let paid = fixture
+            .postings
+            .iter()
+            .filter(|posting| posting.key.kind != PostingKind::DepositAccrual);
+        assert!(
+            paid.clone()
+                .all(|posting| (posting.booked_on, posting.value_on) == (matures, matures))
+        );
+        assert_eq!(
+            (fixture.holding.is_none(), paid.count()),
+            (true, 3),
+            "interest, tax and principal"
+        );
         // Interest payable is cleared, and the current account receives principal and net interest.
-        assert_eq!((fixture.net_credit(PAYABLE), fixture.net_credit("641102")), (0, -interest), "{opened}");
-        assert_eq!((fixture.net_credit(TERM), fixture.net_credit("222101")), (-10_000_000, interest / 5));
+        assert_eq!(
+            (fixture.net_credit(PAYABLE), fixture.net_credit("641102")),
+            (0, -interest),
+            "{opened}"
+        );
+        assert_eq!(
+            (fixture.net_credit(TERM), fixture.net_credit("222101")),
+            (-10_000_000, interest / 5)
+        );
         assert_eq!(fixture.net_credit("201101"), 10_000_000 + interest * 4 / 5);
     }
 }
@@ -174,11 +239,21 @@ fn adjusts_payout_for_holidays() {
     // A year until Friday, 28 February 2025; the next business day is Monday.
     for (convention, paid_on, interest) in [
         (None, date(2025, 2, 28), 150_000),
-        (Some(BusinessDayConvention::Following), date(2025, 3, 3), 151_250),
-        (Some(BusinessDayConvention::ModifiedFollowing), date(2025, 2, 27), 149_583),
+        (
+            Some(BusinessDayConvention::Following),
+            date(2025, 3, 3),
+            151_250,
+        ),
+        (
+            Some(BusinessDayConvention::ModifiedFollowing),
+            date(2025, 2, 27),
+            149_583,
+        ),
     ] {
         let mut kind = fixed();
-        let ProductKind::FixedTerm { business_days, .. } = &mut kind else { unreachable!() };
+        let ProductKind::FixedTerm { business_days, .. } = &mut kind else {
+            unreachable!()
+        };
         *business_days = convention;
         let mut fixture = open(&kind, date(2024, 2, 29), 12, false);
         fixture.holidays.closed.insert(date(2025, 2, 28));
@@ -186,7 +261,10 @@ fn adjusts_payout_for_holidays() {
         assert!(fixture.holding.is_some(), "{convention:?}");
         fixture.run_until(date(2025, 3, 10));
         fixture.check();
-        let paid = fixture.postings.iter().find(|posting| posting.key.kind == PostingKind::TimeDepositPaid);
+        let paid = fixture
+            .postings
+            .iter()
+            .find(|posting| posting.key.kind == PostingKind::TimeDepositPaid);
         assert_eq!(paid.unwrap().booked_on, paid_on, "{convention:?}");
         assert_eq!(
             (fixture.net_credit(PAYABLE), fixture.net_credit("641102")),
@@ -205,13 +283,19 @@ fn renews_with_interest_at_current_rate() {
         panic!("{:?}", fixture.holding)
     };
     // 300 yuan less 20 % tax is capitalized. The negative rate applies from the next renewal.
-    assert_eq!((deposit.opened, deposit.principal.minor), (date(2024, 5, 29), 10_024_000));
+    assert_eq!(
+        (deposit.opened, deposit.principal.minor),
+        (date(2024, 5, 29), 10_024_000)
+    );
     assert_eq!(deposit.rate.to_string(), "1.2%");
     fixture.run_until(date(2024, 8, 29));
     let Some(Holding::FixedTerm { deposit, .. }) = fixture.holding.clone() else {
         panic!("{:?}", fixture.holding)
     };
-    assert_eq!((deposit.principal.minor, deposit.rate.to_string()), (10_048_058, "-0.4%".to_owned()));
+    assert_eq!(
+        (deposit.principal.minor, deposit.rate.to_string()),
+        (10_048_058, "-0.4%".to_owned())
+    );
     fixture.run_until(date(2024, 11, 29));
     assert_eq!(
         fixture.holding.as_ref().unwrap().principal().minor,
@@ -226,16 +310,31 @@ fn renews_with_interest_at_current_rate() {
 fn early_withdrawal_earns_demand_rate() {
     let kind = fixed();
     let mut fixture = open(&kind, date(2024, 2, 29), 12, false);
-    assert_eq!(fixture.withdraw(1_000_000).unwrap(), 0, "on the day it was opened");
+    assert_eq!(
+        fixture.withdraw(1_000_000).unwrap(),
+        0,
+        "on the day it was opened"
+    );
     fixture.run_until(date(2024, 8, 29));
     // 182 days of 40,000 yuan at the rate of that day.
     assert_eq!(fixture.withdraw(4_000_000).unwrap(), 3_033);
     assert_eq!(fixture.withdraw(1_000_000).unwrap(), 758, "twice on a day");
-    assert_eq!(fixture.net_credit(PAYABLE), 30_000, "half a year of 40,000 yuan at 1.5 %");
-    assert!(matches!(fixture.withdraw(4_000_001), Err(ProcessingError::Rule(_))));
+    assert_eq!(
+        fixture.net_credit(PAYABLE),
+        30_000,
+        "half a year of 40,000 yuan at 1.5 %"
+    );
+    assert!(matches!(
+        fixture.withdraw(4_000_001),
+        Err(ProcessingError::Rule(_))
+    ));
     fixture.run_until(date(2025, 3, 1));
     assert_eq!(
-        (fixture.holding.clone(), fixture.net_credit(PAYABLE), fixture.net_credit("641102")),
+        (
+            fixture.holding.clone(),
+            fixture.net_credit(PAYABLE),
+            fixture.net_credit("641102")
+        ),
         (None, 0, -(60_000 + 3_033 + 758))
     );
     fixture.check();
@@ -246,7 +345,11 @@ fn notice_accrual_forfeits_lapsed_days() {
     let kind = at_notice();
     let mut fixture = open(&kind, date(2024, 3, 1), 0, false);
     fixture.run_until(date(2024, 3, 7));
-    assert_eq!(fixture.net_credit(PAYABLE), 600, "six days at the current rate");
+    assert_eq!(
+        fixture.net_credit(PAYABLE),
+        600,
+        "six days at the current rate"
+    );
     fixture.run_until(date(2024, 3, 8));
     assert_eq!(fixture.net_credit(PAYABLE), 2_625, "seven at its own");
     fixture.run_until(date(2024, 5, 24));
@@ -254,16 +357,31 @@ fn notice_accrual_forfeits_lapsed_days() {
         let Some(Holding::Notice { notice, .. }) = &mut fixture.holding else {
             panic!("{:?}", fixture.holding)
         };
-        *notice = Some(Notice { given: fixture.today, withdraws, minor });
+        *notice = Some(Notice {
+            given: fixture.today,
+            withdraws,
+            minor,
+        });
     };
     give(&mut fixture, 5_000_000, date(2024, 5, 31));
     fixture.run_until(date(2024, 5, 31));
-    assert_eq!(fixture.withdraw(5_000_000).unwrap(), 17_063, "91 days of 50,000 yuan");
+    assert_eq!(
+        fixture.withdraw(5_000_000).unwrap(),
+        17_063,
+        "91 days of 50,000 yuan"
+    );
     give(&mut fixture, 5_000_000, date(2024, 6, 7));
     fixture.run_until(date(2024, 6, 10));
     // 101 days, less the seven of the lapsed notice.
     assert_eq!(fixture.net_credit(PAYABLE), 18_938 - 1_313);
-    assert_eq!(fixture.withdraw(5_000_000).unwrap(), 5_050 - 350, "and without notice the current rate");
-    assert_eq!((fixture.holding.clone(), fixture.net_credit(PAYABLE)), (None, 0));
+    assert_eq!(
+        fixture.withdraw(5_000_000).unwrap(),
+        5_050 - 350,
+        "and without notice the current rate"
+    );
+    assert_eq!(
+        (fixture.holding.clone(), fixture.net_credit(PAYABLE)),
+        (None, 0)
+    );
     fixture.check();
 }

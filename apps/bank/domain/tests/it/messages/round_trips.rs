@@ -4,10 +4,12 @@ use dujiang_bank_domain::messages::camt053::{
     self, Balance, Details, Entry, Statement, Statements, TransactionCode,
 };
 use dujiang_bank_domain::messages::common::{
-    Account, AccountId, Address, AddressLine, Agent, Branch, ChargeBearer, ClearingMember, CodeChoice,
-    OtherId, Party, PartyId, PaymentType, Remittance,
+    Account, AccountId, Address, AddressLine, Agent, Branch, ChargeBearer, ClearingMember,
+    CodeChoice, OtherId, Party, PartyId, PaymentType, Remittance,
 };
-use dujiang_bank_domain::messages::{DateWindow, IsoDateTime, MessageErrorCode, pacs008, pain001, status};
+use dujiang_bank_domain::messages::{
+    DateWindow, IsoDateTime, MessageErrorCode, pacs008, pain001, status,
+};
 use dujiang_bank_domain::{Currency, Money};
 use jiff::civil::{Date, date};
 use proptest::option::of;
@@ -21,13 +23,19 @@ fn text(max: usize) -> impl Strategy<Value = String> {
     let letter = select(vec![
         'a', 'Z', '7', '-', '&', '<', '>', '"', '\'', ']', '四', '川', '𠮷', 'é', '\n', '\r', '\t',
     ]);
-    (proptest::collection::vec(letter, 0..max), select(vec!['农', 'x']))
+    (
+        proptest::collection::vec(letter, 0..max),
+        select(vec!['农', 'x']),
+    )
         .prop_map(|(letters, last)| letters.into_iter().chain([last]).collect())
 }
 
 fn coded() -> BoxedStrategy<CodeChoice> {
-    prop_oneof!["[A-Z0-9]{1,4}".prop_map(CodeChoice::Code), text(35).prop_map(CodeChoice::Proprietary)]
-        .boxed()
+    prop_oneof![
+        "[A-Z0-9]{1,4}".prop_map(CodeChoice::Code),
+        text(35).prop_map(CodeChoice::Proprietary)
+    ]
+    .boxed()
 }
 
 fn moment() -> BoxedStrategy<IsoDateTime> {
@@ -36,7 +44,10 @@ fn moment() -> BoxedStrategy<IsoDateTime> {
         .prop_map(|(days, second, offset_minutes)| {
             let day = date(2026, 11, 23) + jiff::Span::new().days(days);
             let time = jiff::civil::time(0, 0, 0, 0) + jiff::Span::new().seconds(second);
-            IsoDateTime { civil: day.to_datetime(time), offset_minutes }
+            IsoDateTime {
+                civil: day.to_datetime(time),
+                offset_minutes,
+            }
         })
         .boxed()
 }
@@ -62,7 +73,12 @@ fn other_id() -> BoxedStrategy<OtherId> {
 }
 
 fn address() -> BoxedStrategy<Address> {
-    let lines = (of(text(70)), of(text(16)), of(text(35)), proptest::collection::vec(text(70), 0..=7));
+    let lines = (
+        of(text(70)),
+        of(text(16)),
+        of(text(35)),
+        proptest::collection::vec(text(70), 0..=7),
+    );
     lines
         .prop_map(|(street, code, town, free)| {
             let line = |kind: AddressLine, text: Option<String>| text.map(|text| (kind, text));
@@ -73,17 +89,25 @@ fn address() -> BoxedStrategy<Address> {
                 line(AddressLine::Country, Some("CN".into())),
             ];
             let free = free.into_iter().map(|text| (AddressLine::Free, text));
-            Address { lines: first.into_iter().flatten().chain(free).collect() }
+            Address {
+                lines: first.into_iter().flatten().chain(free).collect(),
+            }
         })
         .boxed()
 }
 
 fn party() -> BoxedStrategy<Party> {
     let others = || proptest::collection::vec(other_id(), 0..3);
-    let organisation =
-        (of(Just("PCBCCNBJ".to_owned())), of(Just("506700GE1G29325QX363".to_owned())), others())
-            .prop_map(|(bic, lei, others)| PartyId::Organisation { bic, lei, others });
-    let id = prop_oneof![organisation, others().prop_map(|others| PartyId::Person { others })];
+    let organisation = (
+        of(Just("PCBCCNBJ".to_owned())),
+        of(Just("506700GE1G29325QX363".to_owned())),
+        others(),
+    )
+        .prop_map(|(bic, lei, others)| PartyId::Organisation { bic, lei, others });
+    let id = prop_oneof![
+        organisation,
+        others().prop_map(|others| PartyId::Person { others })
+    ];
     (text(140), of(address()), of(id), of(Just("CN".to_owned())))
         .prop_map(|(name, address, id, country)| Party {
             name: Some(name),
@@ -95,14 +119,22 @@ fn party() -> BoxedStrategy<Party> {
 }
 
 fn agent() -> BoxedStrategy<Agent> {
-    let member = (of(coded()), text(35)).prop_map(|(system, member)| ClearingMember { system, member });
-    let branch = (of(text(35)), of(text(140)), of(address())).prop_map(|(id, name, address)| Branch {
-        id,
-        lei: None,
-        name,
-        address,
-    });
-    (select(vec!["PCBCCNBJ", "ABOCCNBJ110"]), of(member), of(text(140)), of(other_id()), of(branch))
+    let member =
+        (of(coded()), text(35)).prop_map(|(system, member)| ClearingMember { system, member });
+    let branch =
+        (of(text(35)), of(text(140)), of(address())).prop_map(|(id, name, address)| Branch {
+            id,
+            lei: None,
+            name,
+            address,
+        });
+    (
+        select(vec!["PCBCCNBJ", "ABOCCNBJ110"]),
+        of(member),
+        of(text(140)),
+        of(other_id()),
+        of(branch),
+    )
         .prop_map(|(bic, clearing, name, other, branch)| Agent {
             bic: Some(bic.into()),
             clearing,
@@ -115,25 +147,42 @@ fn agent() -> BoxedStrategy<Agent> {
 }
 
 fn account() -> BoxedStrategy<Account> {
-    let other = (text(34), of(coded()), of(text(35))).prop_map(|(number, scheme, issuer)| AccountId::Other {
-        number,
-        scheme,
-        issuer,
+    let other = (text(34), of(coded()), of(text(35))).prop_map(|(number, scheme, issuer)| {
+        AccountId::Other {
+            number,
+            scheme,
+            issuer,
+        }
     });
-    let id = prop_oneof![Just(AccountId::Iban("GB29NWBK60161331926819".into())), other];
+    let id = prop_oneof![
+        Just(AccountId::Iban("GB29NWBK60161331926819".into())),
+        other
+    ];
     (id, of(coded()), of(currency()), of(text(70)))
-        .prop_map(|(id, kind, currency, name)| Account { id, kind, currency, name })
+        .prop_map(|(id, kind, currency, name)| Account {
+            id,
+            kind,
+            currency,
+            name,
+        })
         .boxed()
 }
 
 fn payment_type() -> BoxedStrategy<PaymentType> {
-    (of(any::<bool>()), proptest::collection::vec(coded(), 0..2), of(coded()), of(coded()))
-        .prop_map(|(urgent, service_levels, local_instrument, category_purpose)| PaymentType {
-            urgent,
-            service_levels,
-            local_instrument,
-            category_purpose,
-        })
+    (
+        of(any::<bool>()),
+        proptest::collection::vec(coded(), 0..2),
+        of(coded()),
+        of(coded()),
+    )
+        .prop_map(
+            |(urgent, service_levels, local_instrument, category_purpose)| PaymentType {
+                urgent,
+                service_levels,
+                local_instrument,
+                category_purpose,
+            },
+        )
         .boxed()
 }
 
@@ -143,12 +192,21 @@ fn bearer() -> impl Strategy<Value = ChargeBearer> {
 
 fn remittance() -> BoxedStrategy<Remittance> {
     let texts = |length| proptest::collection::vec(text(length), 0..3);
-    (texts(140), texts(35)).prop_map(|(lines, references)| Remittance { lines, references }).boxed()
+    (texts(140), texts(35))
+        .prop_map(|(lines, references)| Remittance { lines, references })
+        .boxed()
 }
 
 /// The caller assigns unique identifiers.
 fn customer_transfer() -> BoxedStrategy<pain001::Transfer> {
-    let kind = (of(payment_type()), money(), of(agent()), of(agent()), of(coded()), remittance());
+    let kind = (
+        of(payment_type()),
+        money(),
+        of(agent()),
+        of(agent()),
+        of(coded()),
+        remittance(),
+    );
     let parties = (of(party()), party(), account(), of(party()));
     (kind, parties)
         .prop_map(|(kind, parties)| pain001::Transfer {
@@ -171,11 +229,22 @@ fn customer_transfer() -> BoxedStrategy<pain001::Transfer> {
 }
 
 fn instruction() -> BoxedStrategy<pain001::Instruction> {
-    let execution =
-        prop_oneof![day().prop_map(pain001::Execution::Day), moment().prop_map(pain001::Execution::At)];
-    let kind = (of(any::<bool>()), of(payment_type()), execution, of(bearer()));
+    let execution = prop_oneof![
+        day().prop_map(pain001::Execution::Day),
+        moment().prop_map(pain001::Execution::At)
+    ];
+    let kind = (
+        of(any::<bool>()),
+        of(payment_type()),
+        execution,
+        of(bearer()),
+    );
     let parties = (party(), account(), agent(), of(party()));
-    (kind, parties, proptest::collection::vec(customer_transfer(), 1..4))
+    (
+        kind,
+        parties,
+        proptest::collection::vec(customer_transfer(), 1..4),
+    )
         .prop_map(|(kind, parties, transfers)| pain001::Instruction {
             id: String::new(),
             batch_booking: kind.0,
@@ -224,7 +293,16 @@ fn initiation() -> BoxedStrategy<pain001::Initiation> {
 }
 
 fn interbank_message() -> BoxedStrategy<pacs008::Transfers> {
-    let transfer = (customer_transfer(), party(), account(), agent(), agent(), bearer(), of(moment()), day())
+    let transfer = (
+        customer_transfer(),
+        party(),
+        account(),
+        agent(),
+        agent(),
+        bearer(),
+        of(moment()),
+        day(),
+    )
         .prop_map(
             |(
                 ordered,
@@ -249,7 +327,10 @@ fn interbank_message() -> BoxedStrategy<pacs008::Transfers> {
                     accepted,
                     instructed: Some(ordered.amount),
                     charge_bearer,
-                    charges: vec![pacs008::Charge { amount: ordered.amount, agent: debtor_agent.clone() }],
+                    charges: vec![pacs008::Charge {
+                        amount: ordered.amount,
+                        agent: debtor_agent.clone(),
+                    }],
                     instructing_agent: None,
                     instructed_agent: ordered.creditor_agent,
                     intermediary: ordered.intermediary,
@@ -267,48 +348,74 @@ fn interbank_message() -> BoxedStrategy<pacs008::Transfers> {
                 }
             },
         );
-    let parts =
-        (text(35), moment(), of(payment_type()), of(agent()), proptest::collection::vec(transfer, 1..4));
+    let parts = (
+        text(35),
+        moment(),
+        of(payment_type()),
+        of(agent()),
+        proptest::collection::vec(transfer, 1..4),
+    );
     parts
-        .prop_map(|(message_id, created, payment_type, instructing_agent, transfers)| pacs008::Transfers {
-            message_id,
-            created,
-            settlement: pacs008::Settlement {
-                method: pacs008::Method::Clearing,
-                account: None,
-                clearing_system: Some(CodeChoice::Code("CNP".into())),
+        .prop_map(
+            |(message_id, created, payment_type, instructing_agent, transfers)| {
+                pacs008::Transfers {
+                    message_id,
+                    created,
+                    settlement: pacs008::Settlement {
+                        method: pacs008::Method::Clearing,
+                        account: None,
+                        clearing_system: Some(CodeChoice::Code("CNP".into())),
+                    },
+                    instructing_agent,
+                    instructed_agent: None,
+                    transfers: transfers
+                        .into_iter()
+                        .enumerate()
+                        .map(|(n, transfer)| pacs008::Transfer {
+                            transaction_id: Some(format!("T{n}")),
+                            // Transfers must not repeat header-level elements.
+                            payment_type: if payment_type.is_some() {
+                                None
+                            } else {
+                                transfer.payment_type
+                            },
+                            ..transfer
+                        })
+                        .collect(),
+                    payment_type,
+                    rejected: Vec::new(),
+                }
             },
-            instructing_agent,
-            instructed_agent: None,
-            transfers: transfers
-                .into_iter()
-                .enumerate()
-                .map(|(n, transfer)| pacs008::Transfer {
-                    transaction_id: Some(format!("T{n}")),
-                    // Transfers must not repeat header-level elements.
-                    payment_type: if payment_type.is_some() { None } else { transfer.payment_type },
-                    ..transfer
-                })
-                .collect(),
-            payment_type,
-            rejected: Vec::new(),
-        })
+        )
         .boxed()
 }
 
 fn entry() -> BoxedStrategy<(i64, Entry)> {
-    let details = (of(text(35)), of(party()), of(account()), of(coded()), remittance()).prop_map(
-        |(end_to_end_id, debtor, creditor_account, purpose, remittance)| Details {
-            end_to_end_id,
-            debtor,
-            creditor_account,
-            purpose,
-            remittance,
-            ..Details::default()
-        },
+    let details = (
+        of(text(35)),
+        of(party()),
+        of(account()),
+        of(coded()),
+        remittance(),
+    )
+        .prop_map(
+            |(end_to_end_id, debtor, creditor_account, purpose, remittance)| Details {
+                end_to_end_id,
+                debtor,
+                creditor_account,
+                purpose,
+                remittance,
+                ..Details::default()
+            },
+        );
+    let parts = (
+        -1_000_000_000_000..1_000_000_000_000_i64,
+        any::<bool>(),
+        day(),
+        day(),
+        of(details),
+        of(text(500)),
     );
-    let parts =
-        (-1_000_000_000_000..1_000_000_000_000_i64, any::<bool>(), day(), day(), of(details), of(text(500)));
     parts
         .prop_map(|(minor, reversal, booked_on, value_on, details, info)| {
             let entry = Entry {
@@ -328,26 +435,48 @@ fn entry() -> BoxedStrategy<(i64, Entry)> {
 }
 
 fn statement() -> BoxedStrategy<Statement> {
-    let parts = (text(35), 0..1_000_000_u64, of((moment(), moment())), account(), of(party()), of(agent()));
-    let amounts =
-        (-1_000_000_000_000..1_000_000_000_000_i64, currency(), proptest::collection::vec(entry(), 0..5));
+    let parts = (
+        text(35),
+        0..1_000_000_u64,
+        of((moment(), moment())),
+        account(),
+        of(party()),
+        of(agent()),
+    );
+    let amounts = (
+        -1_000_000_000_000..1_000_000_000_000_i64,
+        currency(),
+        proptest::collection::vec(entry(), 0..5),
+    );
     (parts, amounts, day())
         .prop_map(|(parts, (opening, currency, entries), day)| {
             let closing = opening + entries.iter().map(|(minor, _)| minor).sum::<i64>();
             let entries = entries
                 .into_iter()
-                .map(|(minor, entry)| Entry { amount: Money::new(minor, currency), ..entry })
+                .map(|(minor, entry)| Entry {
+                    amount: Money::new(minor, currency),
+                    ..entry
+                })
                 .collect();
             Statement {
                 id: parts.0,
                 sequence: Some(parts.1),
                 created: None,
                 period: parts.2,
-                account: Account { currency: Some(currency), ..parts.3 },
+                account: Account {
+                    currency: Some(currency),
+                    ..parts.3
+                },
                 owner: parts.4,
                 servicer: parts.5,
-                opening: Balance { amount: Money::new(opening, currency), day },
-                closing: Balance { amount: Money::new(closing, currency), day },
+                opening: Balance {
+                    amount: Money::new(opening, currency),
+                    day,
+                },
+                closing: Balance {
+                    amount: Money::new(closing, currency),
+                    day,
+                },
                 entries,
             }
         })
@@ -416,8 +545,18 @@ fn writer_enforces_schema() {
         rejected: Vec::new(),
     };
     let errors = pain001::write(&message).unwrap_err();
-    let codes: Vec<_> = errors.listed().iter().map(|violation| violation.code).collect();
-    assert_eq!(codes, [MessageErrorCode::ValueTooLong, MessageErrorCode::ElementMissing]);
+    let codes: Vec<_> = errors
+        .listed()
+        .iter()
+        .map(|violation| violation.code)
+        .collect();
+    assert_eq!(
+        codes,
+        [
+            MessageErrorCode::ValueTooLong,
+            MessageErrorCode::ElementMissing
+        ]
+    );
 }
 
 #[test]
@@ -465,22 +604,38 @@ fn writer_enforces_cross_element_rules() {
     };
     assert!(write(batch.clone()).is_ok());
     let code = |batch| write(batch).unwrap_err().listed()[0].code;
-    let duplicate =
-        pain001::Instruction { transfers: vec![transfer.clone(), transfer.clone()], ..batch.clone() };
+    let duplicate = pain001::Instruction {
+        transfers: vec![transfer.clone(), transfer.clone()],
+        ..batch.clone()
+    };
     assert_eq!(code(duplicate), MessageErrorCode::IdentifierDuplicate);
-    let anonymous = pain001::Transfer { intermediary: Some(Agent::default()), ..transfer.clone() };
-    let anonymous = pain001::Instruction { transfers: vec![anonymous], ..batch.clone() };
+    let anonymous = pain001::Transfer {
+        intermediary: Some(Agent::default()),
+        ..transfer.clone()
+    };
+    let anonymous = pain001::Instruction {
+        transfers: vec![anonymous],
+        ..batch.clone()
+    };
     assert_eq!(code(anonymous), MessageErrorCode::AgentIdentifier);
-    let many = (0..=dujiang_bank_domain::messages::TRANSFERS_MAX)
-        .map(|n| pain001::Transfer { end_to_end_id: n.to_string(), ..transfer.clone() });
-    let many = pain001::Instruction { transfers: many.collect(), ..batch };
+    let many = (0..=dujiang_bank_domain::messages::TRANSFERS_MAX).map(|n| pain001::Transfer {
+        end_to_end_id: n.to_string(),
+        ..transfer.clone()
+    });
+    let many = pain001::Instruction {
+        transfers: many.collect(),
+        ..batch
+    };
     assert_eq!(code(many), MessageErrorCode::XmlTooLarge);
 }
 
 #[test]
 fn detects_modified_statement_totals() {
     let day = date(2026, 11, 23);
-    let balance = |minor| Balance { amount: Money::new(minor, Currency::CNY), day };
+    let balance = |minor| Balance {
+        amount: Money::new(minor, Currency::CNY),
+        day,
+    };
     let statement = Statement {
         id: "1".into(),
         sequence: None,
@@ -510,9 +665,17 @@ fn detects_modified_statement_totals() {
     };
     let written = String::from_utf8(camt053::write(&message).unwrap()).unwrap();
     for (from, to, code) in [
-        ("<NbOfNtries>1<", "<NbOfNtries>2<", MessageErrorCode::SumMismatch),
+        (
+            "<NbOfNtries>1<",
+            "<NbOfNtries>2<",
+            MessageErrorCode::SumMismatch,
+        ),
         ("<Sum>1.5<", "<Sum>1.6<", MessageErrorCode::SumMismatch),
-        (">0.50</Amt>", ">0.51</Amt>", MessageErrorCode::StatementUnbalanced),
+        (
+            ">0.50</Amt>",
+            ">0.51</Amt>",
+            MessageErrorCode::StatementUnbalanced,
+        ),
         ("CLBD", "OPBD", MessageErrorCode::ElementMissing),
         ("BOOK", "PDNG", MessageErrorCode::ValueCode),
     ] {
@@ -521,12 +684,21 @@ fn detects_modified_statement_totals() {
         assert_eq!(errors.listed()[0].code, code, "{errors}");
     }
     let net = |amount: &str, direction: &str| {
-        let net = format!("<TtlNetNtry><Amt>{amount}</Amt><CdtDbtInd>{direction}</CdtDbtInd></TtlNetNtry>");
+        let net = format!(
+            "<TtlNetNtry><Amt>{amount}</Amt><CdtDbtInd>{direction}</CdtDbtInd></TtlNetNtry>"
+        );
         let declared = written.replacen("<Sum>1.5</Sum>", &format!(" <Sum>01.50</Sum>\n{net}"), 1);
         camt053::read(declared.as_bytes()).map(|read| read == message)
     };
-    assert_eq!(net("1.5", "DBIT"), Ok(true), "totals are compared numerically");
+    assert_eq!(
+        net("1.5", "DBIT"),
+        Ok(true),
+        "totals are compared numerically"
+    );
     for (amount, direction) in [("1.5", "CRDT"), ("1.51", "DBIT")] {
-        assert_eq!(net(amount, direction).unwrap_err().listed()[0].code, MessageErrorCode::SumMismatch);
+        assert_eq!(
+            net(amount, direction).unwrap_err().listed()[0].code,
+            MessageErrorCode::SumMismatch
+        );
     }
 }

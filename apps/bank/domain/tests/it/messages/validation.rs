@@ -1,6 +1,8 @@
 //! Table-driven validation tests: each case mutates a valid message and expects an error code and path.
 
-use dujiang_bank_domain::messages::status::{self, GroupHeader, OriginalMessage, Outcome, Report, Status};
+use dujiang_bank_domain::messages::status::{
+    self, GroupHeader, OriginalMessage, Outcome, Report, Status,
+};
 use dujiang_bank_domain::messages::{
     DateWindow, IsoDateTime, MessageErrorCode, MessageErrors, pacs008, pain001, xml,
 };
@@ -75,7 +77,10 @@ fn cleared(from: &str, to: &str) -> Result<pacs008::Transfers, MessageErrors> {
 
 fn assert_error(errors: &MessageErrors, code: MessageErrorCode, path: &str) {
     assert!(
-        errors.listed().iter().any(|violation| violation.code == code && violation.path.ends_with(path)),
+        errors
+            .listed()
+            .iter()
+            .any(|violation| violation.code == code && violation.path.ends_with(path)),
         "{code} at {path} is not in: {errors}"
     );
 }
@@ -85,11 +90,17 @@ fn parses_valid_messages() {
     let message = wages("W-1", "W-1").unwrap();
     assert!(message.is_fully_valid());
     let batch = &message.instructions[0];
-    assert_eq!((batch.debtor.name.as_deref(), batch.transfers.len()), (Some("青神县竹编专业合作社"), 2));
+    assert_eq!(
+        (batch.debtor.name.as_deref(), batch.transfers.len()),
+        (Some("青神县竹编专业合作社"), 2)
+    );
     assert_eq!(batch.transfers[0].amount.to_string(), "4200.50 CNY");
     assert_eq!(batch.transfers[0].creditor.name.as_deref(), Some("王小丫"));
     assert_eq!(batch.transfers[0].remittance.lines, ["十一月工资 & 补贴"]);
-    assert_eq!(batch.transfers[1].creditor.name.as_deref(), Some("𠮷田 and O'Neil"));
+    assert_eq!(
+        batch.transfers[1].creditor.name.as_deref(),
+        Some("𠮷田 and O'Neil")
+    );
     let message = cleared("T1", "T1").unwrap();
     assert_eq!((message.transfers.len(), message.rejected.len()), (2, 0));
     assert_eq!(message.transfers[1].settled_on, date(2026, 11, 23));
@@ -97,8 +108,7 @@ fn parses_valid_messages() {
 
 #[test]
 fn rejects_unsafe_xml() {
-    let laughs =
-        "<!DOCTYPE d [<!ENTITY a \"ha\"><!ENTITY b \"&a;&a;&a;\"><!ENTITY c \"&b;&b;&b;\">]>\n<Document";
+    let laughs = "<!DOCTYPE d [<!ENTITY a \"ha\"><!ENTITY b \"&a;&a;&a;\"><!ENTITY c \"&b;&b;&b;\">]>\n<Document";
     let external = "<!DOCTYPE d [<!ENTITY x SYSTEM \"file:///etc/passwd\">]>\n<Document";
     let deep = format!("{}W-1{}", "<a>".repeat(40), "</a>".repeat(40));
     let attributes: Vec<_> = (0..33).map(|n| format!("a{n}=\"\"")).collect();
@@ -106,7 +116,11 @@ fn rejects_unsafe_xml() {
     let cases: &[(&str, &str, MessageErrorCode)] = &[
         ("<Document", laughs, MessageErrorCode::XmlForbidden),
         ("<Document", external, MessageErrorCode::XmlForbidden),
-        ("<Document", "<!doctype d><Document", MessageErrorCode::XmlForbidden),
+        (
+            "<Document",
+            "<!doctype d><Document",
+            MessageErrorCode::XmlForbidden,
+        ),
         ("W-1", "&x;", MessageErrorCode::XmlForbidden),
         ("W-1", "&#0;", MessageErrorCode::XmlMalformed),
         ("W-1", "&#xFFFE;", MessageErrorCode::XmlMalformed),
@@ -114,28 +128,65 @@ fn rejects_unsafe_xml() {
         ("W-1", "\u{1}", MessageErrorCode::XmlMalformed),
         ("W-1", &deep, MessageErrorCode::XmlTooLarge),
         ("<MsgId>", &attributes, MessageErrorCode::XmlTooLarge),
-        ("<GrpHdr>", "<?xml version=\"1.0\"?><GrpHdr>", MessageErrorCode::XmlMalformed),
+        (
+            "<GrpHdr>",
+            "<?xml version=\"1.0\"?><GrpHdr>",
+            MessageErrorCode::XmlMalformed,
+        ),
         ("UTF-8", "EBCDIC-GB", MessageErrorCode::XmlEncoding),
-        ("version=\"1.0\"", "version=\"1.1\"", MessageErrorCode::XmlMalformed),
+        (
+            "version=\"1.0\"",
+            "version=\"1.1\"",
+            MessageErrorCode::XmlMalformed,
+        ),
         ("</Document>", "", MessageErrorCode::XmlMalformed),
-        ("</Document>", "</Document><Document/>", MessageErrorCode::XmlMalformed),
-        ("</Document>", "</Document>text", MessageErrorCode::XmlMalformed),
+        (
+            "</Document>",
+            "</Document><Document/>",
+            MessageErrorCode::XmlMalformed,
+        ),
+        (
+            "</Document>",
+            "</Document>text",
+            MessageErrorCode::XmlMalformed,
+        ),
         ("</GrpHdr>", "</PmtInf>", MessageErrorCode::XmlMalformed),
-        ("Ccy=\"CNY\"", "Ccy=\"CNY\" Ccy=\"USD\"", MessageErrorCode::XmlMalformed),
-        ("pain.001.001.09", "pain.008.001.08", MessageErrorCode::MessageUnexpected),
-        ("<MsgId>", "<MsgId xmlns=\"urn:other\">", MessageErrorCode::MessageUnexpected),
+        (
+            "Ccy=\"CNY\"",
+            "Ccy=\"CNY\" Ccy=\"USD\"",
+            MessageErrorCode::XmlMalformed,
+        ),
+        (
+            "pain.001.001.09",
+            "pain.008.001.08",
+            MessageErrorCode::MessageUnexpected,
+        ),
+        (
+            "<MsgId>",
+            "<MsgId xmlns=\"urn:other\">",
+            MessageErrorCode::MessageUnexpected,
+        ),
         ("xmlns=", "xmlns:x=", MessageErrorCode::MessageUnexpected),
     ];
     for (from, to, code) in cases {
         assert_error(&wages(from, to).expect_err(to), *code, "");
     }
-    assert_eq!(xml::parse(&[0xff, 0xfe, 0x3c]).unwrap_err().listed()[0].code, MessageErrorCode::XmlEncoding);
     assert_eq!(
-        xml::parse(&vec![b' '; xml::BYTES_MAX + 1]).unwrap_err().listed()[0].code,
+        xml::parse(&[0xff, 0xfe, 0x3c]).unwrap_err().listed()[0].code,
+        MessageErrorCode::XmlEncoding
+    );
+    assert_eq!(
+        xml::parse(&vec![b' '; xml::BYTES_MAX + 1])
+            .unwrap_err()
+            .listed()[0]
+            .code,
         MessageErrorCode::XmlTooLarge
     );
     let many = format!("<a xmlns=\"u\">{}</a>", "<b/>".repeat(xml::ELEMENTS_MAX));
-    assert_eq!(xml::parse(many.as_bytes()).unwrap_err().listed()[0].code, MessageErrorCode::XmlTooLarge);
+    assert_eq!(
+        xml::parse(many.as_bytes()).unwrap_err().listed()[0].code,
+        MessageErrorCode::XmlTooLarge
+    );
     // Errors for these empty elements would amplify memory use a hundredfold.
     let empty = "<PmtInf/>".repeat(dujiang_bank_domain::messages::TRANSFERS_MAX + 1);
     assert_error(
@@ -145,12 +196,22 @@ fn rejects_unsafe_xml() {
     );
     // Errors must truncate long element names.
     let long = "x".repeat(1 << 20);
-    for (from, to) in [("<MsgId>", format!("<{long}/><MsgId>")), ("</GrpHdr>", format!("</{long}>"))] {
+    for (from, to) in [
+        ("<MsgId>", format!("<{long}/><MsgId>")),
+        ("</GrpHdr>", format!("</{long}>")),
+    ] {
         let errors = wages(from, &to).unwrap_err();
-        assert!(errors.to_string().len() < 1_000, "{}", errors.to_string().len());
+        assert!(
+            errors.to_string().len() < 1_000,
+            "{}",
+            errors.to_string().len()
+        );
     }
     for nothing in ["", " ", "<!-- -->", "<a", "plain"] {
-        assert!(pain001::read(nothing.as_bytes(), terms()).is_err(), "{nothing}");
+        assert!(
+            pain001::read(nothing.as_bytes(), terms()).is_err(),
+            "{nothing}"
+        );
     }
 }
 
@@ -162,12 +223,18 @@ fn accepts_equivalent_xml_syntax() {
         .replace("<p:/p:", "</p:")
         .replace("<p:?xml", "<?xml")
         .replace("xmlns=", "xmlns:p=");
-    assert_eq!(pain001::read(prefixed.as_bytes(), terms()), wages("W-1", "W-1"));
+    assert_eq!(
+        pain001::read(prefixed.as_bytes(), terms()),
+        wages("W-1", "W-1")
+    );
     let dressed = WAGES.replace("王小丫", "<!-- who --><![CDATA[王小丫]]>").replace(
         "<Document ",
         "<Document xmlns:xsi=\"http://www.w3.org/2001/XMLSchema-instance\" xsi:schemaLocation=\"a b\" ",
     );
-    assert_eq!(pain001::read(format!("\u{feff}{dressed}").as_bytes(), terms()), wages("W-1", "W-1"));
+    assert_eq!(
+        pain001::read(format!("\u{feff}{dressed}").as_bytes(), terms()),
+        wages("W-1", "W-1")
+    );
 }
 
 #[test]
@@ -178,8 +245,14 @@ fn reads_any_envelope_encoding_and_lexical_form() {
         (">4000<", "> 4000.00000\n<"),
         ("<Dt>2026-11-24", "<Dt> 2026-11-24+08:00"),
         ("08:15:00+", "08:15:00.000000000000+"),
-        ("</Nm></InitgPty>", "</Nm><CtctDtls><Nm>出纳</Nm></CtctDtls></InitgPty>"),
-        ("<RmtInf>", "<RgltryRptg><Dtls><Cd>1</Cd></Dtls></RgltryRptg><Tax/><RmtInf><Ustrd> </Ustrd>"),
+        (
+            "</Nm></InitgPty>",
+            "</Nm><CtctDtls><Nm>出纳</Nm></CtctDtls></InitgPty>",
+        ),
+        (
+            "<RmtInf>",
+            "<RgltryRptg><Dtls><Cd>1</Cd></Dtls></RgltryRptg><Tax/><RmtInf><Ustrd> </Ustrd>",
+        ),
         (
             "</PmtInf>",
             "</PmtInf><SplmtryData><Envlp><x:A xmlns:x=\"urn:x\" b=\"c\"><Document/></x:A></Envlp></SplmtryData>",
@@ -189,21 +262,44 @@ fn reads_any_envelope_encoding_and_lexical_form() {
     }
     let (_, document) = WAGES.split_once('\n').unwrap();
     let header = r#"<h:AppHdr xmlns:h="urn:iso:std:iso:20022:tech:xsd:head.001.001.02"><h:BizMsgIdr>1</h:BizMsgIdr></h:AppHdr>"#;
-    let enveloped = |count| format!("<Envelope>{header}<Body>{}</Body></Envelope>", document.repeat(count));
+    let enveloped = |count| {
+        format!(
+            "<Envelope>{header}<Body>{}</Body></Envelope>",
+            document.repeat(count)
+        )
+    };
     let chinese = WAGES.replace("UTF-8", "GB18030");
-    let utf16 = format!("\u{feff}{WAGES}").encode_utf16().flat_map(u16::to_le_bytes).collect();
-    for bytes in [enveloped(1).into_bytes(), encoding_rs::GB18030.encode(&chinese).0.into_owned(), utf16] {
+    let utf16 = format!("\u{feff}{WAGES}")
+        .encode_utf16()
+        .flat_map(u16::to_le_bytes)
+        .collect();
+    for bytes in [
+        enveloped(1).into_bytes(),
+        encoding_rs::GB18030.encode(&chinese).0.into_owned(),
+        utf16,
+    ] {
         assert_eq!(pain001::read(&bytes, terms()), expected);
     }
     for count in [0, 2] {
-        assert!(pain001::read(enveloped(count).as_bytes(), terms()).is_err(), "{count} documents");
+        assert!(
+            pain001::read(enveloped(count).as_bytes(), terms()).is_err(),
+            "{count} documents"
+        );
     }
-    let old =
-        WAGES.replace(".001.09", ".001.03").replace("BICFI", "BIC").replace("<Dt>", "").replace("</Dt>", "");
-    let expected = pain001::Initiation { name: "pain.001.001.03", ..expected.unwrap() };
+    let old = WAGES
+        .replace(".001.09", ".001.03")
+        .replace("BICFI", "BIC")
+        .replace("<Dt>", "")
+        .replace("</Dt>", "");
+    let expected = pain001::Initiation {
+        name: "pain.001.001.03",
+        ..expected.unwrap()
+    };
     assert_eq!(pain001::read(old.as_bytes(), terms()), Ok(expected));
-    let converted =
-        cleared("<ChrgBr>SLEV", "<InstdAmt Ccy=\"USD\">14</InstdAmt><XchgRate>7.1</XchgRate><ChrgBr>SLEV");
+    let converted = cleared(
+        "<ChrgBr>SLEV",
+        "<InstdAmt Ccy=\"USD\">14</InstdAmt><XchgRate>7.1</XchgRate><ChrgBr>SLEV",
+    );
     assert!(converted.unwrap().rejected.is_empty());
 }
 
@@ -211,8 +307,13 @@ fn reads_any_envelope_encoding_and_lexical_form() {
 fn keeps_structured_remittance() {
     let structured = "</Ustrd><Strd><RfrdDocInf><Nb>F-7</Nb></RfrdDocInf><RfrdDocAmt><RmtdAmt Ccy=\"CNY\">1.50</RmtdAmt></RfrdDocAmt>\
         <CdtrRefInf><Ref>INV-1</Ref></CdtrRefInf></Strd>";
-    let remittance =
-        wages("</Ustrd>", structured).unwrap().instructions.remove(0).transfers.remove(0).remittance;
+    let remittance = wages("</Ustrd>", structured)
+        .unwrap()
+        .instructions
+        .remove(0)
+        .transfers
+        .remove(0)
+        .remittance;
     assert_eq!(remittance.lines, ["十一月工资 & 补贴", "F-7 1.50 CNY"]);
     assert_eq!(remittance.references, ["INV-1"]);
 }
@@ -226,24 +327,84 @@ fn header_error_rejects_message() {
             MessageErrorCode::CountMismatch,
             "GrpHdr/NbOfTxs",
         ),
-        ("8200.50", "8200.51", MessageErrorCode::SumMismatch, "GrpHdr/CtrlSum"),
-        ("8200.50", "8200.500000001", MessageErrorCode::SumMismatch, "GrpHdr/CtrlSum"),
-        ("8200.50", "8.2e3", MessageErrorCode::ValueNumber, "GrpHdr/CtrlSum"),
-        ("<MsgId>WAGES-2026-11</MsgId>", "", MessageErrorCode::ElementMissing, "GrpHdr/MsgId"),
-        ("<MsgId>WAGES-2026-11</MsgId>", "<MsgId> </MsgId>", MessageErrorCode::ValueEmpty, "GrpHdr/MsgId"),
+        (
+            "8200.50",
+            "8200.51",
+            MessageErrorCode::SumMismatch,
+            "GrpHdr/CtrlSum",
+        ),
+        (
+            "8200.50",
+            "8200.500000001",
+            MessageErrorCode::SumMismatch,
+            "GrpHdr/CtrlSum",
+        ),
+        (
+            "8200.50",
+            "8.2e3",
+            MessageErrorCode::ValueNumber,
+            "GrpHdr/CtrlSum",
+        ),
+        (
+            "<MsgId>WAGES-2026-11</MsgId>",
+            "",
+            MessageErrorCode::ElementMissing,
+            "GrpHdr/MsgId",
+        ),
+        (
+            "<MsgId>WAGES-2026-11</MsgId>",
+            "<MsgId> </MsgId>",
+            MessageErrorCode::ValueEmpty,
+            "GrpHdr/MsgId",
+        ),
         (
             "<MsgId>WAGES-2026-11",
             "<MsgId>123456789012345678901234567890123456",
             MessageErrorCode::ValueTooLong,
             "GrpHdr/MsgId",
         ),
-        ("<MsgId>", "<MsgID>1</MsgID><MsgId>", MessageErrorCode::ElementUnknown, "GrpHdr/MsgID"),
-        ("<MsgId>", "<MsgId>0</MsgId><MsgId>", MessageErrorCode::ElementRepeated, "GrpHdr/MsgId"),
-        ("<MsgId>", "<NbOfTxs>2</NbOfTxs><MsgId>", MessageErrorCode::ElementMisplaced, "GrpHdr/MsgId"),
-        ("<MsgId>", "<MsgId lang=\"zh\">", MessageErrorCode::AttributeUnknown, "GrpHdr/MsgId"),
-        ("08:15:00+08:00", "25:15:00+08:00", MessageErrorCode::ValueDate, "GrpHdr/CreDtTm"),
-        ("<GrpHdr>", "<GrpHdr>text", MessageErrorCode::ElementContent, "/GrpHdr"),
-        ("<InitgPty><Nm>", "<InitgPty><Nm><b/>", MessageErrorCode::ElementContent, "InitgPty/Nm"),
+        (
+            "<MsgId>",
+            "<MsgID>1</MsgID><MsgId>",
+            MessageErrorCode::ElementUnknown,
+            "GrpHdr/MsgID",
+        ),
+        (
+            "<MsgId>",
+            "<MsgId>0</MsgId><MsgId>",
+            MessageErrorCode::ElementRepeated,
+            "GrpHdr/MsgId",
+        ),
+        (
+            "<MsgId>",
+            "<NbOfTxs>2</NbOfTxs><MsgId>",
+            MessageErrorCode::ElementMisplaced,
+            "GrpHdr/MsgId",
+        ),
+        (
+            "<MsgId>",
+            "<MsgId lang=\"zh\">",
+            MessageErrorCode::AttributeUnknown,
+            "GrpHdr/MsgId",
+        ),
+        (
+            "08:15:00+08:00",
+            "25:15:00+08:00",
+            MessageErrorCode::ValueDate,
+            "GrpHdr/CreDtTm",
+        ),
+        (
+            "<GrpHdr>",
+            "<GrpHdr>text",
+            MessageErrorCode::ElementContent,
+            "/GrpHdr",
+        ),
+        (
+            "<InitgPty><Nm>",
+            "<InitgPty><Nm><b/>",
+            MessageErrorCode::ElementContent,
+            "InitgPty/Nm",
+        ),
     ];
     for (from, to, code, path) in cases {
         assert_error(&wages(from, to).expect_err(to), code, path);
@@ -253,13 +414,48 @@ fn header_error_rejects_message() {
 #[test]
 fn instruction_error_rejects_batch() {
     let cases = [
-        ("<PmtMtd>TRF", "<PmtMtd>CHK", MessageErrorCode::ElementUnsupported, "PmtInf[1]/PmtMtd"),
-        ("<CtrlSum>8200.5<", "<CtrlSum>8200<", MessageErrorCode::SumMismatch, "PmtInf[1]/CtrlSum"),
-        ("<Dt>2026-11-24", "<Dt>2026-11-22", MessageErrorCode::DatePast, "PmtInf[1]/ReqdExctnDt"),
-        ("<Dt>2026-11-24", "<Dt>2028-11-24", MessageErrorCode::DateTooFar, "PmtInf[1]/ReqdExctnDt"),
-        ("<Dt>2026-11-24", "<Dt>2026-11-31", MessageErrorCode::ValueDate, "PmtInf[1]/ReqdExctnDt/Dt"),
-        ("<Ccy>CNY", "<Ccy>ABC", MessageErrorCode::CurrencyUnknown, "DbtrAcct/Ccy"),
-        ("402651000011", "40265100001", MessageErrorCode::AgentIdentifier, "ClrSysMmbId/MmbId"),
+        (
+            "<PmtMtd>TRF",
+            "<PmtMtd>CHK",
+            MessageErrorCode::ElementUnsupported,
+            "PmtInf[1]/PmtMtd",
+        ),
+        (
+            "<CtrlSum>8200.5<",
+            "<CtrlSum>8200<",
+            MessageErrorCode::SumMismatch,
+            "PmtInf[1]/CtrlSum",
+        ),
+        (
+            "<Dt>2026-11-24",
+            "<Dt>2026-11-22",
+            MessageErrorCode::DatePast,
+            "PmtInf[1]/ReqdExctnDt",
+        ),
+        (
+            "<Dt>2026-11-24",
+            "<Dt>2028-11-24",
+            MessageErrorCode::DateTooFar,
+            "PmtInf[1]/ReqdExctnDt",
+        ),
+        (
+            "<Dt>2026-11-24",
+            "<Dt>2026-11-31",
+            MessageErrorCode::ValueDate,
+            "PmtInf[1]/ReqdExctnDt/Dt",
+        ),
+        (
+            "<Ccy>CNY",
+            "<Ccy>ABC",
+            MessageErrorCode::CurrencyUnknown,
+            "DbtrAcct/Ccy",
+        ),
+        (
+            "402651000011",
+            "40265100001",
+            MessageErrorCode::AgentIdentifier,
+            "ClrSysMmbId/MmbId",
+        ),
         (
             "<Dbtr><Nm>青神县竹编专业合作社</Nm></Dbtr>",
             "",
@@ -269,7 +465,11 @@ fn instruction_error_rejects_batch() {
     ];
     for (from, to, code, path) in cases {
         let message = wages(from, to).expect(to);
-        assert_eq!((message.instructions.len(), message.rejected.len()), (0, 1), "{to}");
+        assert_eq!(
+            (message.instructions.len(), message.rejected.len()),
+            (0, 1),
+            "{to}"
+        );
         assert_error(&message.rejected[0].errors, code, path);
         assert_eq!(message.rejected[0].transfers, 2);
     }
@@ -278,25 +478,60 @@ fn instruction_error_rejects_batch() {
 #[test]
 fn transfer_error_rejects_only_transfer() {
     let cases = [
-        ("\"CNY\">4200.50<", "\"JPY\">4200.50<", MessageErrorCode::AmountDecimals, "Amt/InstdAmt"),
-        ("GB29", "GB30", MessageErrorCode::AccountCheckDigits, "CdtrAcct/Id/IBAN"),
-        ("PCBCCNBJSCX", "PCBCCNBJS", MessageErrorCode::AgentIdentifier, "FinInstnId/BICFI"),
-        ("<BICFI>PCBCCNBJSCX</BICFI>", "", MessageErrorCode::AgentIdentifier, "CdtrAgt/FinInstnId"),
+        (
+            "\"CNY\">4200.50<",
+            "\"JPY\">4200.50<",
+            MessageErrorCode::AmountDecimals,
+            "Amt/InstdAmt",
+        ),
+        (
+            "GB29",
+            "GB30",
+            MessageErrorCode::AccountCheckDigits,
+            "CdtrAcct/Id/IBAN",
+        ),
+        (
+            "PCBCCNBJSCX",
+            "PCBCCNBJS",
+            MessageErrorCode::AgentIdentifier,
+            "FinInstnId/BICFI",
+        ),
+        (
+            "<BICFI>PCBCCNBJSCX</BICFI>",
+            "",
+            MessageErrorCode::AgentIdentifier,
+            "CdtrAgt/FinInstnId",
+        ),
         (
             "<EndToEndId>W-2",
             "<EndToEndId>W-1",
             MessageErrorCode::IdentifierDuplicate,
             "CdtTrfTxInf[2]/PmtId/EndToEndId",
         ),
-        ("<InstrId>2", "<InstrId>1", MessageErrorCode::IdentifierDuplicate, "CdtTrfTxInf[2]/PmtId/InstrId"),
+        (
+            "<InstrId>2",
+            "<InstrId>1",
+            MessageErrorCode::IdentifierDuplicate,
+            "CdtTrfTxInf[2]/PmtId/InstrId",
+        ),
         (
             "<EndToEndId>W-2</EndToEndId>",
             "",
             MessageErrorCode::ElementMissing,
             "CdtTrfTxInf[2]/PmtId/EndToEndId",
         ),
-        ("<Nm>王小丫</Nm>", "", MessageErrorCode::ElementRequired, "CdtTrfTxInf[1]/Cdtr/Nm"),
-        ("<CdtrAgt>", "<ChqInstr/><CdtrAgt>", MessageErrorCode::ElementUnsupported, "ChqInstr"),
+        (
+            "<Nm>王小丫</Nm>",
+            "",
+            MessageErrorCode::ElementRequired,
+            "CdtTrfTxInf[1]/Cdtr/Nm",
+        ),
+        (
+            "<CdtrAgt>",
+            "<ChqInstr/><CdtrAgt>",
+            MessageErrorCode::ElementUnsupported,
+            "ChqInstr",
+        ),
         (
             "<Amt><InstdAmt Ccy=\"CNY\">4000",
             "<ChrgBr>DEBT</ChrgBr><Amt><InstdAmt Ccy=\"CNY\">4000",
@@ -325,11 +560,18 @@ fn transfer_error_rejects_only_transfer() {
     for (from, to, code, path) in cases {
         let message = wages(from, to).expect(to);
         let batch = &message.instructions[0];
-        assert_eq!((batch.transfers.len(), batch.rejected.len()), (1, 1), "{to}");
+        assert_eq!(
+            (batch.transfers.len(), batch.rejected.len()),
+            (1, 1),
+            "{to}"
+        );
         assert_error(&batch.rejected[0].errors, code, path);
     }
     // Adjust the control sums to isolate the zero amount.
-    let zero = WAGES.replace(">4000<", ">0<").replace("8200.50", "4200.50").replace("8200.5", "4200.5");
+    let zero = WAGES
+        .replace(">4000<", ">0<")
+        .replace("8200.50", "4200.50")
+        .replace("8200.5", "4200.5");
     let message = pain001::read(zero.as_bytes(), terms()).unwrap();
     assert_error(
         &message.instructions[0].rejected[0].errors,
@@ -340,15 +582,34 @@ fn transfer_error_rejects_only_transfer() {
 
 #[test]
 fn malformed_amount_fails_control_sum() {
-    assert_error(&wages(">4000<", ">4 000<").unwrap_err(), MessageErrorCode::SumMismatch, "GrpHdr/CtrlSum");
+    assert_error(
+        &wages(">4000<", ">4 000<").unwrap_err(),
+        MessageErrorCode::SumMismatch,
+        "GrpHdr/CtrlSum",
+    );
 }
 
 #[test]
 fn validates_pacs008_rules() {
     let whole = [
-        ("150.00", "150.01", MessageErrorCode::SumMismatch, "GrpHdr/TtlIntrBkSttlmAmt"),
-        ("\"CNY\">50.00", "\"USD\">50.00", MessageErrorCode::CurrencyMixed, "GrpHdr/TtlIntrBkSttlmAmt"),
-        ("<NbOfTxs>2", "<NbOfTxs>1", MessageErrorCode::CountMismatch, "GrpHdr/NbOfTxs"),
+        (
+            "150.00",
+            "150.01",
+            MessageErrorCode::SumMismatch,
+            "GrpHdr/TtlIntrBkSttlmAmt",
+        ),
+        (
+            "\"CNY\">50.00",
+            "\"USD\">50.00",
+            MessageErrorCode::CurrencyMixed,
+            "GrpHdr/TtlIntrBkSttlmAmt",
+        ),
+        (
+            "<NbOfTxs>2",
+            "<NbOfTxs>1",
+            MessageErrorCode::CountMismatch,
+            "GrpHdr/NbOfTxs",
+        ),
         (
             "CLRG</SttlmMtd>",
             "CLRG</SttlmMtd><SttlmAcct><Id><Othr><Id>1</Id></Othr></Id></SttlmAcct>",
@@ -361,21 +622,55 @@ fn validates_pacs008_rules() {
             MessageErrorCode::RuleBroken,
             "SttlmInf/ClrSys",
         ),
-        ("CLRG</SttlmMtd>", "COVE</SttlmMtd>", MessageErrorCode::ElementUnsupported, "SttlmInf/SttlmMtd"),
-        ("2026-11-23<", "2028-11-23<", MessageErrorCode::DateTooFar, "GrpHdr/IntrBkSttlmDt"),
+        (
+            "CLRG</SttlmMtd>",
+            "COVE</SttlmMtd>",
+            MessageErrorCode::ElementUnsupported,
+            "SttlmInf/SttlmMtd",
+        ),
+        (
+            "2026-11-23<",
+            "2028-11-23<",
+            MessageErrorCode::DateTooFar,
+            "GrpHdr/IntrBkSttlmDt",
+        ),
     ];
     for (from, to, code, path) in whole {
         assert_error(&cleared(from, to).expect_err(to), code, path);
     }
     let alone = [
-        ("T2", "T1", MessageErrorCode::IdentifierDuplicate, "CdtTrfTxInf[2]/PmtId/TxId"),
-        ("<ChrgBr>SLEV</ChrgBr>", "", MessageErrorCode::ElementMissing, "CdtTrfTxInf[1]/ChrgBr"),
-        ("<Cdtr><Nm>韩梅梅</Nm></Cdtr>", "<Cdtr/>", MessageErrorCode::ElementRequired, "Cdtr/Nm"),
-        ("<ChrgBr>SLEV", "<ChrgBr>ALL", MessageErrorCode::ValueCode, "ChrgBr"),
+        (
+            "T2",
+            "T1",
+            MessageErrorCode::IdentifierDuplicate,
+            "CdtTrfTxInf[2]/PmtId/TxId",
+        ),
+        (
+            "<ChrgBr>SLEV</ChrgBr>",
+            "",
+            MessageErrorCode::ElementMissing,
+            "CdtTrfTxInf[1]/ChrgBr",
+        ),
+        (
+            "<Cdtr><Nm>韩梅梅</Nm></Cdtr>",
+            "<Cdtr/>",
+            MessageErrorCode::ElementRequired,
+            "Cdtr/Nm",
+        ),
+        (
+            "<ChrgBr>SLEV",
+            "<ChrgBr>ALL",
+            MessageErrorCode::ValueCode,
+            "ChrgBr",
+        ),
     ];
     for (from, to, code, path) in alone {
         let message = cleared(from, to).expect(to);
-        assert_eq!((message.transfers.len(), message.rejected.len()), (1, 1), "{to}");
+        assert_eq!(
+            (message.transfers.len(), message.rejected.len()),
+            (1, 1),
+            "{to}"
+        );
         assert_error(&message.rejected[0].errors, code, path);
     }
     let late = CLEARED.replacen("<IntrBkSttlmDt>2026-11-23</IntrBkSttlmDt>", "", 1);
@@ -386,11 +681,29 @@ fn validates_pacs008_rules() {
 #[test]
 fn pacs008_allows_only_duplicate_end_to_end_ids() {
     let uetr = "<UETR>6f9619ff-8b86-4011-b42d-00cf4fc964ff</UETR>";
-    let (first, second) = (format!("<TxId>T1</TxId>{uetr}"), format!("<TxId>T2</TxId>{uetr}"));
+    let (first, second) = (
+        format!("<TxId>T1</TxId>{uetr}"),
+        format!("<TxId>T2</TxId>{uetr}"),
+    );
     let cases = [
-        ("<EndToEndId>SALARY</EndToEndId>", "<TxId>T1</TxId>", "<TxId>T2</TxId>", None),
-        ("<EndToEndId>SALARY</EndToEndId>", "<TxId>T1</TxId>", "<TxId>T1</TxId>", Some("PmtId/TxId")),
-        ("<EndToEndId>SALARY</EndToEndId>", &first, &second, Some("PmtId/UETR")),
+        (
+            "<EndToEndId>SALARY</EndToEndId>",
+            "<TxId>T1</TxId>",
+            "<TxId>T2</TxId>",
+            None,
+        ),
+        (
+            "<EndToEndId>SALARY</EndToEndId>",
+            "<TxId>T1</TxId>",
+            "<TxId>T1</TxId>",
+            Some("PmtId/TxId"),
+        ),
+        (
+            "<EndToEndId>SALARY</EndToEndId>",
+            &first,
+            &second,
+            Some("PmtId/UETR"),
+        ),
         (
             "<InstrId>1</InstrId><EndToEndId>SALARY</EndToEndId>",
             "<TxId>T1</TxId>",
@@ -404,20 +717,36 @@ fn pacs008_allows_only_duplicate_end_to_end_ids() {
             .replace("<TxId>T1</TxId>", first)
             .replace("<TxId>T2</TxId>", second);
         let message = pacs008::read(document.as_bytes(), terms()).unwrap();
-        assert_eq!(message.rejected.len(), usize::from(violation.is_some()), "{same}{first} and {second}");
+        assert_eq!(
+            message.rejected.len(),
+            usize::from(violation.is_some()),
+            "{same}{first} and {second}"
+        );
         if let Some(path) = violation {
-            assert_error(&message.rejected[0].errors, MessageErrorCode::IdentifierDuplicate, path);
+            assert_error(
+                &message.rejected[0].errors,
+                MessageErrorCode::IdentifierDuplicate,
+                path,
+            );
             continue;
         }
         let written = pacs008::write(&message).unwrap();
-        assert_eq!(pacs008::read(&written, terms()).unwrap(), message, "round trip");
+        assert_eq!(
+            pacs008::read(&written, terms()).unwrap(),
+            message,
+            "round trip"
+        );
     }
 }
 
 #[test]
 fn rejects_every_invalid_transfer() {
     let transfer = |n: usize| {
-        let iban = if n.is_multiple_of(2) { "GB29NWBK60161331926819" } else { "GB30NWBK60161331926819" };
+        let iban = if n.is_multiple_of(2) {
+            "GB29NWBK60161331926819"
+        } else {
+            "GB30NWBK60161331926819"
+        };
         format!(
             "<CdtTrfTxInf><PmtId><EndToEndId>E{n}</EndToEndId></PmtId><Amt><InstdAmt Ccy=\"CNY\">1</InstdAmt></Amt>\
              <Cdtr><Nm>某</Nm></Cdtr><CdtrAcct><Id><IBAN>{iban}</IBAN></Id></CdtrAcct></CdtTrfTxInf>"
@@ -435,7 +764,12 @@ fn rejects_every_invalid_transfer() {
     let message = pain001::read(document(400).as_bytes(), terms()).unwrap();
     let batch = &message.instructions[0];
     assert_eq!((batch.transfers.len(), batch.rejected.len()), (200, 200));
-    assert!(batch.rejected.iter().all(|rejected| rejected.index % 2 == 1));
+    assert!(
+        batch
+            .rejected
+            .iter()
+            .all(|rejected| rejected.index % 2 == 1)
+    );
     let much = document(dujiang_bank_domain::messages::TRANSFERS_MAX + 1);
     assert_error(
         &pain001::read(much.as_bytes(), terms()).unwrap_err(),
@@ -460,40 +794,70 @@ fn reports_status_per_transfer() {
     });
     let response = status::read_pain002(&report.write_pain002().unwrap()).unwrap();
     assert_eq!(response, report);
-    assert_eq!((response.status, response.original.transfers), (Some(Status::PartiallyAccepted), Some(2)));
+    assert_eq!(
+        (response.status, response.original.transfers),
+        (Some(Status::PartiallyAccepted), Some(2))
+    );
     let transfers = &response.instructions[0].transfers;
     assert_eq!(transfers[0].outcome.status, Status::Settled);
     assert_eq!(transfers[0].outcome.reference.as_deref(), Some("posting"));
     assert_eq!(
-        (transfers[1].end_to_end_id.as_deref(), transfers[1].outcome.status),
+        (
+            transfers[1].end_to_end_id.as_deref(),
+            transfers[1].outcome.status
+        ),
         (Some("W-2"), Status::Rejected)
     );
     let reason = &transfers[1].outcome.reasons[0];
-    assert_eq!(reason.code, Some(dujiang_bank_domain::messages::common::CodeChoice::Code("AC01".into())));
-    assert!(reason.lines.concat().contains("account.check_digits"), "{reason:?}");
-    assert!(!reason.lines.concat().contains("NWBK"), "an account number is not repeated");
+    assert_eq!(
+        reason.code,
+        Some(dujiang_bank_domain::messages::common::CodeChoice::Code(
+            "AC01".into()
+        ))
+    );
+    assert!(
+        reason.lines.concat().contains("account.check_digits"),
+        "{reason:?}"
+    );
+    assert!(
+        !reason.lines.concat().contains("NWBK"),
+        "an account number is not repeated"
+    );
 
     let message = cleared("<ChrgBr>SLEV</ChrgBr>", "").unwrap();
     let report = Report::to_bank(stamp(), &message, |_| Outcome::plain(Status::InProcess));
     let response = status::read_pacs002(&report.write_pacs002().unwrap()).unwrap();
     assert_eq!(response, report);
-    let actual: Vec<_> =
-        response.transfers.iter().map(|t| (t.transaction_id.as_deref(), t.outcome.status)).collect();
-    assert_eq!(actual, [(Some("T2"), Status::InProcess), (Some("T1"), Status::Rejected)]);
+    let actual: Vec<_> = response
+        .transfers
+        .iter()
+        .map(|t| (t.transaction_id.as_deref(), t.outcome.status))
+        .collect();
+    assert_eq!(
+        actual,
+        [
+            (Some("T2"), Status::InProcess),
+            (Some("T1"), Status::Rejected)
+        ]
+    );
     assert!(report.write_pain002().is_err());
 }
 
 #[test]
 fn reports_message_rejection() {
-    for (document, id) in
-        [(WAGES.replace("8200.50", "1"), "WAGES-2026-11"), ("no message".into(), "NOTPROVIDED")]
-    {
+    for (document, id) in [
+        (WAGES.replace("8200.50", "1"), "WAGES-2026-11"),
+        ("no message".into(), "NOTPROVIDED"),
+    ] {
         let errors = pain001::read(document.as_bytes(), terms()).unwrap_err();
         let original = OriginalMessage::peek(document.as_bytes(), pain001::NAME);
         assert_eq!(original.message_id, id);
         let report = Report::rejection(stamp(), original, &errors);
         let response = status::read_pain002(&report.write_pain002().unwrap()).unwrap();
-        assert_eq!((response.status, response == report), (Some(Status::Rejected), true));
+        assert_eq!(
+            (response.status, response == report),
+            (Some(Status::Rejected), true)
+        );
     }
 }
 
@@ -505,16 +869,27 @@ fn debug_redacts_personal_data() {
     );
     let message = pain001::read(with_id.as_bytes(), terms()).unwrap();
     let printed = format!("{message:?} {:?}", xml::parse(with_id.as_bytes()).unwrap());
-    for secret in ["11010519491231002X", "6200010000000025", "GB29NWBK60161331926819"] {
+    for secret in [
+        "11010519491231002X",
+        "6200010000000025",
+        "GB29NWBK60161331926819",
+    ] {
         assert!(!printed.contains(secret), "{secret} in {printed}");
     }
 }
 
 #[test]
 fn error_codes_are_unique_and_complete() {
-    let mut texts: Vec<_> = MessageErrorCode::ALL.iter().map(|code| code.as_str()).collect();
+    let mut texts: Vec<_> = MessageErrorCode::ALL
+        .iter()
+        .map(|code| code.as_str())
+        .collect();
     texts.sort_unstable();
     texts.dedup();
     assert_eq!(texts.len(), MessageErrorCode::ALL.len());
-    assert!(MessageErrorCode::ALL.iter().all(|code| code.reason().len() == 4 && !code.remedy().is_empty()));
+    assert!(
+        MessageErrorCode::ALL
+            .iter()
+            .all(|code| code.reason().len() == 4 && !code.remedy().is_empty())
+    );
 }

@@ -11,7 +11,11 @@ use jiff::civil::{Date, date};
 const TODAY: Date = date(2026, 11, 23);
 
 fn held(document: IdentityDocument) -> KycDocument {
-    KycDocument { document, valid_from: date(2020, 1, 1), valid_until: Some(date(2030, 1, 1)) }
+    KycDocument {
+        document,
+        valid_from: date(2020, 1, 1),
+        valid_until: Some(date(2030, 1, 1)),
+    }
 }
 
 fn id(id: &str) -> PartyId {
@@ -39,12 +43,23 @@ fn child(number: &str) -> Party {
 
 fn company(number: &str) -> Party {
     let code = IdentityDocument::CreditCode(CreditCode::parse("91350100M000100Y43").unwrap());
-    Party::new(id(number), Name::new("青神县竹编专业合作社").unwrap(), PartyKind::Company, held(code))
-        .unwrap()
+    Party::new(
+        id(number),
+        Name::new("青神县竹编专业合作社").unwrap(),
+        PartyKind::Company,
+        held(code),
+    )
+    .unwrap()
 }
 
 fn relation(kind: RelationKind, holder: &Party, subject: &Party) -> Relation {
-    Relation { kind, holder: holder.id().clone(), subject: subject.id().clone(), from: TODAY, until: None }
+    Relation {
+        kind,
+        holder: holder.id().clone(),
+        subject: subject.id().clone(),
+        from: TODAY,
+        until: None,
+    }
 }
 
 const OWNER: fn(u16) -> RelationKind = |share_bp| RelationKind::BeneficialOwner { share_bp };
@@ -53,20 +68,35 @@ const OWNER: fn(u16) -> RelationKind = |share_bp| RelationKind::BeneficialOwner 
 fn enforces_role_eligibility() {
     use RelationError as Error;
     use RelationKind::{AuthorisedSignatory, Guardian, LegalRepresentative};
-    let (a, b, kid, ward) = (adult("a"), adult("b"), child("kid"), person("ward", date(1960, 1, 1), true));
+    let (a, b, kid, ward) = (
+        adult("a"),
+        adult("b"),
+        child("kid"),
+        person("ward", date(1960, 1, 1), true),
+    );
     let (firm, other_firm) = (company("firm"), company("other"));
     let cases = [
         (LegalRepresentative, &a, &firm, Ok(())),
         (LegalRepresentative, &kid, &firm, Err(Error::NotCapable)),
         (LegalRepresentative, &ward, &firm, Err(Error::NotCapable)),
-        (LegalRepresentative, &other_firm, &firm, Err(Error::NotAPerson)),
+        (
+            LegalRepresentative,
+            &other_firm,
+            &firm,
+            Err(Error::NotAPerson),
+        ),
         (LegalRepresentative, &a, &b, Err(Error::NotACompany)),
         (LegalRepresentative, &a, &a, Err(Error::SelfRelation)),
         (AuthorisedSignatory, &a, &firm, Ok(())),
         (AuthorisedSignatory, &a, &b, Ok(())),
         (AuthorisedSignatory, &kid, &b, Err(Error::NotCapable)),
         (AuthorisedSignatory, &a, &kid, Err(Error::GrantorNotCapable)),
-        (AuthorisedSignatory, &a, &ward, Err(Error::GrantorNotCapable)),
+        (
+            AuthorisedSignatory,
+            &a,
+            &ward,
+            Err(Error::GrantorNotCapable),
+        ),
         (OWNER(2_500), &a, &firm, Ok(())),
         (OWNER(2_500), &kid, &firm, Ok(())),
         (OWNER(0), &a, &firm, Ok(())),
@@ -83,12 +113,24 @@ fn enforces_role_eligibility() {
     ];
     for (kind, holder, subject, expected) in cases {
         let result = validate_relation(&relation(kind, holder, subject), holder, subject, &[]);
-        assert_eq!(result, expected, "{kind:?} {} of {}", holder.id().as_str(), subject.id().as_str());
+        assert_eq!(
+            result,
+            expected,
+            "{kind:?} {} of {}",
+            holder.id().as_str(),
+            subject.id().as_str()
+        );
     }
     let mixed_up = validate_relation(&relation(LegalRepresentative, &a, &firm), &b, &firm, &[]);
     assert_eq!(mixed_up, Err(Error::PartyMismatch));
-    let inverse = Relation { until: Some(date(2026, 11, 22)), ..relation(LegalRepresentative, &a, &firm) };
-    assert_eq!(validate_relation(&inverse, &a, &firm, &[]), Err(Error::InvalidPeriod));
+    let inverse = Relation {
+        until: Some(date(2026, 11, 22)),
+        ..relation(LegalRepresentative, &a, &firm)
+    };
+    assert_eq!(
+        validate_relation(&inverse, &a, &firm, &[]),
+        Err(Error::InvalidPeriod)
+    );
 }
 
 #[test]
@@ -99,17 +141,30 @@ fn rejects_overlapping_legal_representatives() {
         until: Some(TODAY),
         ..relation(RelationKind::LegalRepresentative, &a, &firm)
     };
-    let next = |from| Relation { from, ..relation(RelationKind::LegalRepresentative, &b, &firm) };
+    let next = |from| Relation {
+        from,
+        ..relation(RelationKind::LegalRepresentative, &b, &firm)
+    };
     let existing = [first];
-    assert_eq!(validate_relation(&next(TODAY), &b, &firm, &existing), Err(RelationError::Overlap));
-    assert_eq!(validate_relation(&next(date(2026, 11, 24)), &b, &firm, &existing), Ok(()));
+    assert_eq!(
+        validate_relation(&next(TODAY), &b, &firm, &existing),
+        Err(RelationError::Overlap)
+    );
+    assert_eq!(
+        validate_relation(&next(date(2026, 11, 24)), &b, &firm, &existing),
+        Ok(())
+    );
 }
 
 #[test]
 fn rejects_ownership_above_100_percent() {
     let (a, b, c, firm) = (adult("a"), adult("b"), adult("c"), company("firm"));
-    let existing = [relation(OWNER(6_000), &a, &firm), relation(OWNER(0), &c, &firm)];
-    let result = |share| validate_relation(&relation(OWNER(share), &b, &firm), &b, &firm, &existing);
+    let existing = [
+        relation(OWNER(6_000), &a, &firm),
+        relation(OWNER(0), &c, &firm),
+    ];
+    let result =
+        |share| validate_relation(&relation(OWNER(share), &b, &firm), &b, &firm, &existing);
     assert_eq!(result(4_000), Ok(()));
     assert_eq!(result(4_001), Err(RelationError::SharesExceedTotal));
     let again = validate_relation(&relation(OWNER(2_500), &a, &firm), &a, &firm, &existing);
@@ -125,9 +180,18 @@ fn reports_kyc_gaps() {
     let guardian = [relation(RelationKind::Guardian, &a, &kid)];
     assert_eq!(kyc_gaps(&kid, &guardian, TODAY), []);
     assert_eq!(kyc_gaps(&kid, &[], date(2029, 12, 31)), [KycGap::Guardian]);
-    assert_eq!(kyc_gaps(&firm, &[], TODAY), [KycGap::LegalRepresentative, KycGap::BeneficialOwner]);
-    let relations =
-        [relation(RelationKind::LegalRepresentative, &a, &firm), relation(OWNER(10_000), &a, &firm)];
+    assert_eq!(
+        kyc_gaps(&firm, &[], TODAY),
+        [KycGap::LegalRepresentative, KycGap::BeneficialOwner]
+    );
+    let relations = [
+        relation(RelationKind::LegalRepresentative, &a, &firm),
+        relation(OWNER(10_000), &a, &firm),
+    ];
     assert_eq!(kyc_gaps(&firm, &relations, TODAY), []);
-    assert_eq!(kyc_gaps(&firm, &guardian, TODAY).len(), 2, "relations of others do not count");
+    assert_eq!(
+        kyc_gaps(&firm, &guardian, TODAY).len(),
+        2,
+        "relations of others do not count"
+    );
 }

@@ -18,16 +18,27 @@ fn yuan(minor: i64) -> Money {
     Money::new(minor, Currency::CNY)
 }
 
-const EMPTY: AccountPosition =
-    AccountPosition { balance: Money { minor: 0, currency: Currency::CNY }, has_pending_items: false };
+const EMPTY: AccountPosition = AccountPosition {
+    balance: Money {
+        minor: 0,
+        currency: Currency::CNY,
+    },
+    has_pending_items: false,
+};
 
 /// The cells of a table by row and column.
 fn table(mark: &str) -> BTreeMap<(String, String), String> {
     let (_, rest) = DOCUMENT.split_once(&format!("<!-- {mark}")).expect(mark);
-    let rows =
-        rest.lines().skip_while(|line| !line.starts_with('|')).take_while(|line| line.starts_with('|'));
-    let cells =
-        |line: &str| line.trim_matches('|').split('|').map(|c| c.trim().to_owned()).collect::<Vec<_>>();
+    let rows = rest
+        .lines()
+        .skip_while(|line| !line.starts_with('|'))
+        .take_while(|line| line.starts_with('|'));
+    let cells = |line: &str| {
+        line.trim_matches('|')
+            .split('|')
+            .map(|c| c.trim().to_owned())
+            .collect::<Vec<_>>()
+    };
     let rows: Vec<_> = rows.map(cells).collect();
     let mut table = BTreeMap::new();
     for row in &rows[2..] {
@@ -61,12 +72,18 @@ fn account_permissions_match_readme() {
         for lifecycle in Lifecycle::ALL {
             let state = AccountState::from_parts(lifecycle, Vec::new());
             let permitted = state.permits(action, TODAY).is_ok();
-            expected.insert((lifecycle.name().to_owned(), action.name().to_owned()), yes(permitted));
+            expected.insert(
+                (lifecycle.name().to_owned(), action.name().to_owned()),
+                yes(permitted),
+            );
         }
         for scope in BlockScope::ALL {
             let state = AccountState::from_parts(Lifecycle::Active, vec![block(1, scope)]);
             let row = format!("active, {}", scope.name());
-            expected.insert((row, action.name().to_owned()), yes(state.permits(action, TODAY).is_ok()));
+            expected.insert(
+                (row, action.name().to_owned()),
+                yes(state.permits(action, TODAY).is_ok()),
+            );
         }
     }
     assert_eq!(table("account-table"), expected);
@@ -105,7 +122,10 @@ fn transitions_match_readme() {
                     "-"
                 }
             };
-            expected.insert((lifecycle.name().to_owned(), step.name().to_owned()), cell.to_owned());
+            expected.insert(
+                (lifecycle.name().to_owned(), step.name().to_owned()),
+                cell.to_owned(),
+            );
         }
     }
     assert_eq!(table("life-table"), expected);
@@ -116,7 +136,10 @@ fn party_permissions_match_readme() {
     let mut expected = BTreeMap::new();
     for state in PartyState::ALL {
         let mut cell = |name: &str, action| {
-            expected.insert((state.name().to_owned(), name.to_owned()), yes(state.permits(action)));
+            expected.insert(
+                (state.name().to_owned(), name.to_owned()),
+                yes(state.permits(action)),
+            );
         };
         cell("open", PartyAction::Open);
         cell("amend", PartyAction::Amend);
@@ -145,8 +168,10 @@ fn enforces_party_transitions() {
     ];
     for state in S::ALL {
         for step in steps {
-            let expected =
-                allowed.iter().find(|(s, t, _)| (*s, *t) == (state, step)).map(|(_, _, next)| *next);
+            let expected = allowed
+                .iter()
+                .find(|(s, t, _)| (*s, *t) == (state, step))
+                .map(|(_, _, next)| *next);
             assert_eq!(state.transition(step), expected, "{state:?} {step:?}");
         }
     }
@@ -154,20 +179,40 @@ fn enforces_party_transitions() {
 
 #[test]
 fn closure_requires_empty_account() {
-    let close =
-        |state: &AccountState, rest| state.clone().transition(LifecycleTransition::Close, rest, TODAY);
+    let close = |state: &AccountState, rest| {
+        state
+            .clone()
+            .transition(LifecycleTransition::Close, rest, TODAY)
+    };
     let state = AccountState::from_parts(Lifecycle::Closing, Vec::new());
     assert_eq!(close(&state, EMPTY), Ok(()));
     for minor in [1, -1] {
-        let rest = AccountPosition { balance: yuan(minor), ..EMPTY };
-        assert_eq!(close(&state, rest), Err(StateError::NonZeroBalance(yuan(minor))));
+        let rest = AccountPosition {
+            balance: yuan(minor),
+            ..EMPTY
+        };
+        assert_eq!(
+            close(&state, rest),
+            Err(StateError::NonZeroBalance(yuan(minor)))
+        );
     }
     assert_eq!(
-        close(&state, AccountPosition { has_pending_items: true, ..EMPTY }),
+        close(
+            &state,
+            AccountPosition {
+                has_pending_items: true,
+                ..EMPTY
+            }
+        ),
         Err(StateError::PendingItems)
     );
     let mut blocked = state.clone();
-    blocked.block(Block { until: Some(TODAY), ..block(7, BlockScope::Credits) }).unwrap();
+    blocked
+        .block(Block {
+            until: Some(TODAY),
+            ..block(7, BlockScope::Credits)
+        })
+        .unwrap();
     assert_eq!(close(&blocked, EMPTY), Err(StateError::StillBlocked(7)));
     let tomorrow = TODAY.tomorrow().unwrap();
     assert_eq!(
@@ -175,7 +220,10 @@ fn closure_requires_empty_account() {
         Ok(()),
         "the block has expired"
     );
-    assert!(blocked.block(block(8, BlockScope::All)).is_err(), "a closed account is not blocked");
+    assert!(
+        blocked.block(block(8, BlockScope::All)).is_err(),
+        "a closed account is not blocked"
+    );
 }
 
 #[test]
@@ -196,33 +244,69 @@ fn frozen_amounts_accumulate() {
     assert_eq!(take(501, TODAY), Err(StateError::FundsFrozen(yuan(500))));
     assert_eq!(take(1000, date(2027, 11, 23)), Ok(()), "after the last day");
     assert_eq!(take(1000, date(2026, 11, 22)), Ok(()), "before the first");
-    assert!(matches!(state.permits(AccountAction::Closing, TODAY), Err(StateError::Blocked { id: 1, .. })));
+    assert!(matches!(
+        state.permits(AccountAction::Closing, TODAY),
+        Err(StateError::Blocked { id: 1, .. })
+    ));
     let dollars = Money::new(1, "USD".parse().unwrap());
     assert!(matches!(
         state.permits_debit(AccountAction::Debit, dollars, dollars, TODAY),
         Err(StateError::Money(_))
     ));
-    assert!(state.lift(1, BlockReason::Bank).is_err(), "the bank cannot lift a legal freeze");
+    assert!(
+        state.lift(1, BlockReason::Bank).is_err(),
+        "the bank cannot lift a legal freeze"
+    );
     assert_eq!(state.lift(1, BlockReason::Authority).unwrap().id, 1);
-    assert_eq!(state.lift(1, BlockReason::Authority), Err(StateError::BlockNotFound(1)));
-    assert_eq!(state.permits(AccountAction::Debit, TODAY), Ok(Some(yuan(200))));
+    assert_eq!(
+        state.lift(1, BlockReason::Authority),
+        Err(StateError::BlockNotFound(1))
+    );
+    assert_eq!(
+        state.permits(AccountAction::Debit, TODAY),
+        Ok(Some(yuan(200)))
+    );
 }
 
 #[test]
 fn rejects_invalid_blocks() {
-    let authority = Block { reason: BlockReason::Authority, ..block(1, BlockScope::Debits) };
+    let authority = Block {
+        reason: BlockReason::Authority,
+        ..block(1, BlockScope::Debits)
+    };
     let bad = [
         authority.clone(),
-        Block { until: Some(date(2027, 11, 24)), ..authority },
-        Block { until: Some(date(2026, 11, 22)), ..block(1, BlockScope::All) },
-        Block { amount: Some(yuan(0)), ..block(1, BlockScope::Debits) },
-        Block { amount: Some(yuan(1)), ..block(1, BlockScope::All) },
-        Block { note: " ".into(), ..block(1, BlockScope::All) },
-        Block { note: "x".repeat(141), ..block(1, BlockScope::All) },
+        Block {
+            until: Some(date(2027, 11, 24)),
+            ..authority
+        },
+        Block {
+            until: Some(date(2026, 11, 22)),
+            ..block(1, BlockScope::All)
+        },
+        Block {
+            amount: Some(yuan(0)),
+            ..block(1, BlockScope::Debits)
+        },
+        Block {
+            amount: Some(yuan(1)),
+            ..block(1, BlockScope::All)
+        },
+        Block {
+            note: " ".into(),
+            ..block(1, BlockScope::All)
+        },
+        Block {
+            note: "x".repeat(141),
+            ..block(1, BlockScope::All)
+        },
     ];
     for block in bad {
         let mut state = AccountState::opened();
-        assert!(matches!(state.block(block.clone()), Err(StateError::InvalidBlock(_))), "{block:?}");
+        assert!(
+            matches!(state.block(block.clone()), Err(StateError::InvalidBlock(_))),
+            "{block:?}"
+        );
         assert!(state.blocks().is_empty());
     }
     let mut state = AccountState::opened();
@@ -236,7 +320,9 @@ fn detects_inactivity() {
     let state = AccountState::from_parts(Lifecycle::Active, Vec::new());
     assert!(!state.is_idle(date(2025, 11, 24), TODAY));
     assert!(state.is_idle(date(2025, 11, 23), TODAY));
-    assert!(!AccountState::from_parts(Lifecycle::Closing, Vec::new()).is_idle(date(2020, 1, 1), TODAY));
+    assert!(
+        !AccountState::from_parts(Lifecycle::Closing, Vec::new()).is_idle(date(2020, 1, 1), TODAY)
+    );
 }
 
 proptest! {

@@ -4,7 +4,8 @@
 use dujiang_bank_domain::rules::replay::{Movement, replay};
 use dujiang_bank_domain::rules::terms::{BalanceBasis, BalanceTier, Fixing, Remainder};
 use dujiang_bank_domain::rules::{
-    Accrual, DayCount, InterestTerms, Opening, PostedRates, RateRule, RateSource, Settlement, Timeline,
+    Accrual, DayCount, InterestTerms, Opening, PostedRates, RateRule, RateSource, Settlement,
+    Timeline,
 };
 use dujiang_bank_domain::{Currency, Money};
 use jiff::ToSpan;
@@ -35,23 +36,40 @@ fn cases() -> impl Strategy<Value = Case> {
     let movements = prop::collection::vec((0_i64..700, -3_000_000_i64..9_000_000), 1..12);
     let rates = prop::collection::vec((1_i64..700, [-5_000_i64..60_000, -5_000_i64..60_000]), 0..6);
     let switches = (any::<bool>(), any::<bool>(), any::<bool>(), any::<bool>());
-    (movements, rates, [0_i64..60_000, 0_i64..60_000], 1_i64..20_000_000, switches, 1_i64..800).prop_map(
-        |(
-            mut movements,
-            mut rates,
-            first,
-            tier_from,
-            (marginal, settlement_day_rate, long, carried),
-            days,
-        )| {
-            movements.sort_unstable();
-            rates.push((0, first));
-            rates.sort_unstable();
-            rates.dedup_by_key(|(day, _)| *day);
-            let year = if long { 365 } else { 360 };
-            Case { movements, rates, tier_from, marginal, settlement_day_rate, year, carried, days }
-        },
+    (
+        movements,
+        rates,
+        [0_i64..60_000, 0_i64..60_000],
+        1_i64..20_000_000,
+        switches,
+        1_i64..800,
     )
+        .prop_map(
+            |(
+                mut movements,
+                mut rates,
+                first,
+                tier_from,
+                (marginal, settlement_day_rate, long, carried),
+                days,
+            )| {
+                movements.sort_unstable();
+                rates.push((0, first));
+                rates.sort_unstable();
+                rates.dedup_by_key(|(day, _)| *day);
+                let year = if long { 365 } else { 360 };
+                Case {
+                    movements,
+                    rates,
+                    tier_from,
+                    marginal,
+                    settlement_day_rate,
+                    year,
+                    carried,
+                    days,
+                }
+            },
+        )
 }
 
 fn day(number: i64) -> Date {
@@ -61,7 +79,11 @@ fn day(number: i64) -> Date {
 /// Writes hundredths of a basis point as a percentage.
 fn percent(hundredths: i64) -> String {
     let sign = if hundredths < 0 { "-" } else { "" };
-    format!("{sign}{}.{:04}%", hundredths.abs() / 10_000, hundredths.abs() % 10_000)
+    format!(
+        "{sign}{}.{:04}%",
+        hundredths.abs() / 10_000,
+        hundredths.abs() % 10_000
+    )
 }
 
 /// Reference model. All fractions share the denominator year basis × 10⁶.
@@ -72,7 +94,13 @@ struct ReferenceModel<'case> {
 
 impl ReferenceModel<'_> {
     fn rates_on(&self, day: i64) -> [i64; 2] {
-        self.case.rates.iter().rev().find(|(from, _)| *from <= day).unwrap().1
+        self.case
+            .rates
+            .iter()
+            .rev()
+            .find(|(from, _)| *from <= day)
+            .unwrap()
+            .1
     }
 
     /// One day's interest on a balance, over the denominator.
@@ -106,7 +134,11 @@ impl ReferenceModel<'_> {
             if Self::is_settlement(day(number)) {
                 let exact = carried + self.period(&period, number);
                 let minor = nearest(&exact, &self.denominator);
-                carried = if self.case.carried { exact - &self.denominator * minor } else { BigInt::from(0) };
+                carried = if self.case.carried {
+                    exact - &self.denominator * minor
+                } else {
+                    BigInt::from(0)
+                };
                 joins = minor;
                 settled.push(minor);
                 period.clear();
@@ -117,8 +149,16 @@ impl ReferenceModel<'_> {
     }
 
     fn period(&self, days: &[(i64, i64)], fixed_on: i64) -> BigInt {
-        let rates = |number| self.rates_on(if self.case.settlement_day_rate { fixed_on } else { number });
-        days.iter().map(|(number, balance)| self.daily_interest(*balance, rates(*number))).sum()
+        let rates = |number| {
+            self.rates_on(if self.case.settlement_day_rate {
+                fixed_on
+            } else {
+                number
+            })
+        };
+        days.iter()
+            .map(|(number, balance)| self.daily_interest(*balance, rates(*number)))
+            .sum()
     }
 }
 
@@ -135,22 +175,49 @@ fn terms(case: &Case) -> (InterestTerms, PostedRates) {
     let mut posted = PostedRates::default();
     for (from, rates) in &case.rates {
         for (name, hundredths) in ["low", "high"].into_iter().zip(rates) {
-            posted.publish(name, day(*from), percent(*hundredths).parse().unwrap()).unwrap();
+            posted
+                .publish(name, day(*from), percent(*hundredths).parse().unwrap())
+                .unwrap();
         }
     }
-    let source = |name: &str| RateSource::Posted { name: name.into(), spread: "0%".parse().unwrap() };
+    let source = |name: &str| RateSource::Posted {
+        name: name.into(),
+        spread: "0%".parse().unwrap(),
+    };
     let tiers = vec![
-        BalanceTier { from_minor: 0, rate: source("low") },
-        BalanceTier { from_minor: case.tier_from, rate: source("high") },
+        BalanceTier {
+            from_minor: 0,
+            rate: source("low"),
+        },
+        BalanceTier {
+            from_minor: case.tier_from,
+            rate: source("high"),
+        },
     ];
     let terms = InterestTerms {
-        rate: if case.marginal { RateRule::Marginal(tiers) } else { RateRule::WholeBalance(tiers) },
-        fixing: if case.settlement_day_rate { Fixing::SettlementDay } else { Fixing::EachDay },
-        day_count: if case.year == 365 { DayCount::Act365F } else { DayCount::Act360 },
+        rate: if case.marginal {
+            RateRule::Marginal(tiers)
+        } else {
+            RateRule::WholeBalance(tiers)
+        },
+        fixing: if case.settlement_day_rate {
+            Fixing::SettlementDay
+        } else {
+            Fixing::EachDay
+        },
+        day_count: if case.year == 365 {
+            DayCount::Act365F
+        } else {
+            DayCount::Act360
+        },
         settlement: Settlement::CHINA_QUARTERLY,
         compounds: true,
         balance_basis: BalanceBasis::MinorUnits,
-        remainder: if case.carried { Remainder::Carried } else { Remainder::Dropped },
+        remainder: if case.carried {
+            Remainder::Carried
+        } else {
+            Remainder::Dropped
+        },
         tax: None,
         overdraft: None,
     };
@@ -158,7 +225,11 @@ fn terms(case: &Case) -> (InterestTerms, PostedRates) {
 }
 
 fn opening() -> Opening {
-    Opening { on: OPENED, months: None, carried_minor: 0 }
+    Opening {
+        on: OPENED,
+        months: None,
+        carried_minor: 0,
+    }
 }
 
 /// Flat-rate terms without periodic settlement.
@@ -176,8 +247,12 @@ fn flat(rate: &str, day_count: DayCount) -> InterestTerms {
     }
 }
 
-const COUNTS: [DayCount; 4] =
-    [DayCount::Act360, DayCount::Act365F, DayCount::Thirty360, DayCount::ThirtyE360];
+const COUNTS: [DayCount; 4] = [
+    DayCount::Act360,
+    DayCount::Act365F,
+    DayCount::Thirty360,
+    DayCount::ThirtyE360,
+];
 
 proptest! {
     #[test]

@@ -60,8 +60,13 @@ pub(crate) async fn list_events(
     Path(account): Path<String>,
     Parameters(query): Parameters<EventsQuery>,
 ) -> Result<Response, Rejection> {
-    let (limit, wait_ms) = (query.limit.unwrap_or(PAGE_DEFAULT), query.wait_ms.unwrap_or_default());
-    if !(1..=PAGE_MAX).contains(&limit) || wait_ms > WAIT_MS_MAX || query.after.is_some_and(|after| after < 0)
+    let (limit, wait_ms) = (
+        query.limit.unwrap_or(PAGE_DEFAULT),
+        query.wait_ms.unwrap_or_default(),
+    );
+    if !(1..=PAGE_MAX).contains(&limit)
+        || wait_ms > WAIT_MS_MAX
+        || query.after.is_some_and(|after| after < 0)
     {
         let detail = format!(
             "after must not be negative, limit must be 1 to {PAGE_MAX}, and wait_ms at most {WAIT_MS_MAX}"
@@ -77,9 +82,18 @@ pub(crate) async fn list_events(
         .into());
     };
     let wait = Duration::from_millis(wait_ms.into());
-    let events =
-        read(access.whole_unit()?, EventQuery { after: query.after, limit: limit.into(), wait }).await?;
+    let events = read(
+        access.whole_unit()?,
+        EventQuery {
+            after: query.after,
+            limit: limit.into(),
+            wait,
+        },
+    )
+    .await?;
     let mut response = Json(events).into_response();
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
     Ok(response)
 }

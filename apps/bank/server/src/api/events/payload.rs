@@ -159,7 +159,13 @@ pub(crate) struct HoldChanged {
 }
 
 impl Event {
-    fn new(unit: &UnitId, row: &Row, kind: &str, subject: String, data: Data) -> Result<Self, Failure> {
+    fn new(
+        unit: &UnitId,
+        row: &Row,
+        kind: &str,
+        subject: String,
+        data: Data,
+    ) -> Result<Self, Failure> {
         let number = row.try_get("number")?;
         Ok(Self {
             specversion: SPECIFICATION.into(),
@@ -203,10 +209,18 @@ impl Event {
         let kind = match kind {
             PostingKind::LoanDrawn => "loan-paid-out",
             // Version 8 IDs come from end-of-day processing; others are withdrawals.
-            PostingKind::TimeDepositPaid if posted.posting.get_version_num() == 8 => "deposit-matured",
+            PostingKind::TimeDepositPaid if posted.posting.get_version_num() == 8 => {
+                "deposit-matured"
+            }
             _ => "posting",
         };
-        Self::new(unit, row, kind, posted.account.clone(), Data::Posting(posted))
+        Self::new(
+            unit,
+            row,
+            kind,
+            posted.account.clone(),
+            Data::Posting(posted),
+        )
     }
 
     /// An account that was opened.
@@ -218,7 +232,13 @@ impl Event {
             currency: currency_of(row)?,
             product: row.try_get("product")?,
         };
-        Self::new(unit, row, "account-opened", row.try_get("account")?, Data::AccountOpened(opened))
+        Self::new(
+            unit,
+            row,
+            "account-opened",
+            row.try_get("account")?,
+            Data::AccountOpened(opened),
+        )
     }
 
     /// A state that has changed.
@@ -229,7 +249,13 @@ impl Event {
             record: row.try_get("record")?,
         };
         let kind = format!("{}-changed", row.try_get::<_, &str>("kind")?);
-        Self::new(unit, row, &kind, row.try_get("object")?, Data::StateChanged(changed))
+        Self::new(
+            unit,
+            row,
+            &kind,
+            row.try_get("object")?,
+            Data::StateChanged(changed),
+        )
     }
 
     /// A hold that was placed, or has ended.
@@ -241,13 +267,29 @@ impl Event {
             state,
             capture: row.try_get("capture")?,
         };
-        let kind = if state == HoldState::Open { "hold-placed" } else { "hold-ended" };
-        Self::new(unit, row, kind, row.try_get("account")?, Data::Hold(changed))
+        let kind = if state == HoldState::Open {
+            "hold-placed"
+        } else {
+            "hold-ended"
+        };
+        Self::new(
+            unit,
+            row,
+            kind,
+            row.try_get("account")?,
+            Data::Hold(changed),
+        )
     }
 
     /// A business day that was closed.
     pub(super) fn day_closed(unit: &UnitId, row: &Row) -> Result<Self, Failure> {
         let day: Date = row.try_get("day")?;
-        Self::new(unit, row, "day-closed", day.to_string(), Data::DayClosed(DayClosed { day }))
+        Self::new(
+            unit,
+            row,
+            "day-closed",
+            day.to_string(),
+            Data::DayClosed(DayClosed { day }),
+        )
     }
 }

@@ -91,7 +91,12 @@ pub(super) async fn read(unit: &UnitContext, query: EventQuery) -> Result<Vec<Ev
     loop {
         let last = unit.read(&LastNumber).await?;
         if after.is_none_or(|after| after < last) {
-            let work = ReadPage { unit: unit.unit().name(), after, to: last, limit: query.limit };
+            let work = ReadPage {
+                unit: unit.unit().name(),
+                after,
+                to: last,
+                limit: query.limit,
+            };
             // A long end-of-day slice can delay the barrier.
             match after_barrier(unit, &work).await? {
                 Some(events) if !events.is_empty() => return Ok(events),
@@ -130,14 +135,17 @@ impl TransactionBody for ReadPage<'_> {
         let expired: i64 = retention.try_get("expired")?;
         let after = self.after.unwrap_or(expired);
         if after < expired {
-            let detail = format!("events up to {expired} have expired; resume with after={expired}");
+            let detail =
+                format!("events up to {expired} have expired; resume with after={expired}");
             return Err(Failure::rejected(Code::Compacted, detail));
         }
         let (to, limit) = (self.to, self.limit);
         let postings = tx.query(POSTINGS, &[&after, &to, &limit]).await?;
         let mut events = self.postings(tx, &postings).await?;
         let page: [&(dyn ToSql + Sync); 3] = [&after, &to, &limit];
-        let others = tx.batch(&SOURCES.map(|(sql, _)| BoundStatement::new(sql, &page))).await?;
+        let others = tx
+            .batch(&SOURCES.map(|(sql, _)| BoundStatement::new(sql, &page)))
+            .await?;
         for (rows, (_, event)) in others.iter().zip(SOURCES) {
             for row in rows {
                 events.push(event(self.unit, row)?);
@@ -155,16 +163,25 @@ impl TransactionBody for ReadPage<'_> {
 impl ReadPage<'_> {
     async fn postings(&self, tx: &Transaction, rows: &[Row]) -> Result<Vec<Event>, Failure> {
         let column = |name: &'static str| {
-            rows.iter().map(move |row| row.try_get::<_, i64>(name)).collect::<Result<Vec<_>, _>>()
+            rows.iter()
+                .map(move |row| row.try_get::<_, i64>(name))
+                .collect::<Result<Vec<_>, _>>()
         };
-        let ids = rows.iter().map(|row| row.try_get("posting")).collect::<Result<Vec<Uuid>, _>>()?;
-        let entries = tx.query(ENTRIES, &[&ids, &column("number")?, &column("last_entry")?]).await?;
+        let ids = rows
+            .iter()
+            .map(|row| row.try_get("posting"))
+            .collect::<Result<Vec<Uuid>, _>>()?;
+        let entries = tx
+            .query(ENTRIES, &[&ids, &column("number")?, &column("last_entry")?])
+            .await?;
         let mut of: HashMap<Uuid, Vec<&Row>> = HashMap::with_capacity(rows.len());
         for row in &entries {
             of.entry(row.try_get("posting")?).or_default().push(row);
         }
         let none = Vec::new();
         let postings = rows.iter().zip(&ids);
-        postings.map(|(row, id)| Event::posting(self.unit, row, of.get(id).unwrap_or(&none))).collect()
+        postings
+            .map(|(row, id)| Event::posting(self.unit, row, of.get(id).unwrap_or(&none)))
+            .collect()
     }
 }

@@ -25,12 +25,21 @@ fn cny(minor: i64) -> Money {
 }
 
 fn transfer(key: &str, from: u64, to: u64, minor: i64) -> PostingInstruction {
-    let kind = InstructionKind::Transfer { from: number(from), to: number(to), same_unit: true };
+    let kind = InstructionKind::Transfer {
+        from: number(from),
+        to: number(to),
+        same_unit: true,
+    };
     PostingInstruction::new(key, kind, cny(minor), "")
 }
 
 fn deposit(key: &str, to: u64, minor: i64) -> PostingInstruction {
-    PostingInstruction::new(key, InstructionKind::Deposit { to: number(to) }, cny(minor), "")
+    PostingInstruction::new(
+        key,
+        InstructionKind::Deposit { to: number(to) },
+        cny(minor),
+        "",
+    )
 }
 
 fn run(
@@ -58,10 +67,14 @@ fn run(
 /// The HTTP status or error code of each result.
 fn codes(decisions: &Decisions) -> Vec<Result<u16, &str>> {
     let codes = decisions.responses.iter().map(|response| match response {
-        Ok(response) => {
-            response.outcome.as_ref().map(|r| r.status().as_u16()).map_err(|problem| problem.code.as_str())
+        Ok(response) => response
+            .outcome
+            .as_ref()
+            .map(|r| r.status().as_u16())
+            .map_err(|problem| problem.code.as_str()),
+        Err(Failure::Rejected(problem) | Failure::NotExecuted { problem, .. }) => {
+            Err(problem.code.as_str())
         }
-        Err(Failure::Rejected(problem) | Failure::NotExecuted { problem, .. }) => Err(problem.code.as_str()),
         Err(failure) => panic!("{failure}"),
     });
     codes.collect()
@@ -77,11 +90,29 @@ fn later_instructions_see_earlier_credits() {
         transfer("c", 3, 1, 4),
     ];
     let decisions = run(accounts, &HashMap::new(), &instructions);
-    assert_eq!(codes(&decisions), [Err(BankCode::InsufficientFunds.as_str()), Ok(201), Ok(201), Ok(201)]);
-    let after: Vec<_> =
-        decisions.postings.iter().flat_map(|d| d.legs.iter().map(|leg| leg.balance_after)).collect();
+    assert_eq!(
+        codes(&decisions),
+        [
+            Err(BankCode::InsufficientFunds.as_str()),
+            Ok(201),
+            Ok(201),
+            Ok(201)
+        ]
+    );
+    let after: Vec<_> = decisions
+        .postings
+        .iter()
+        .flat_map(|d| d.legs.iter().map(|leg| leg.balance_after))
+        .collect();
     assert_eq!(after, [0, 10, 0, 10, 6, 4].map(Some));
-    assert_eq!(decisions.records.iter().map(|rejection| rejection.key).collect::<Vec<_>>(), ["early"]);
+    assert_eq!(
+        decisions
+            .records
+            .iter()
+            .map(|rejection| rejection.key)
+            .collect::<Vec<_>>(),
+        ["early"]
+    );
 }
 
 #[test]
@@ -89,8 +120,14 @@ fn rejections_are_isolated() {
     let accounts = vec![
         account(1, 10, -5),
         account(2, BALANCE_MINOR_MAX, 0),
-        LockedAccount { currency: "USD".parse().unwrap(), ..account(3, 0, 0) },
-        LockedAccount { status: Lifecycle::Closed, ..account(4, 0, 0) },
+        LockedAccount {
+            currency: "USD".parse().unwrap(),
+            ..account(3, 0, 0)
+        },
+        LockedAccount {
+            status: Lifecycle::Closed,
+            ..account(4, 0, 0)
+        },
     ];
     let instructions = [
         transfer("limit", 1, 3, 1),
@@ -127,15 +164,28 @@ fn deduplicates_keys_within_batch() {
         transfer("no", 1, 2, 5),
         transfer("no", 1, 2, 5),
     ];
-    let decisions = run(vec![account(1, 10, 0), account(2, 0, 0)], &HashMap::new(), &instructions);
+    let decisions = run(
+        vec![account(1, 10, 0), account(2, 0, 0)],
+        &HashMap::new(),
+        &instructions,
+    );
     let rejected = Err(BankCode::InsufficientFunds.as_str());
     assert_eq!(
         codes(&decisions),
-        [Ok(201), Ok(201), Err(Code::IdempotencyKeyReused.as_str()), rejected, rejected]
+        [
+            Ok(201),
+            Ok(201),
+            Err(Code::IdempotencyKeyReused.as_str()),
+            rejected,
+            rejected
+        ]
     );
     let replayed = |at: usize| decisions.responses[at].as_ref().unwrap().replayed;
     assert_eq!([0, 1, 3, 4].map(replayed), [false, true, false, true]);
-    assert_eq!((decisions.postings.len(), decisions.records.iter().count()), (1, 1));
+    assert_eq!(
+        (decisions.postings.len(), decisions.records.iter().count()),
+        (1, 1)
+    );
 }
 
 #[test]
@@ -150,9 +200,16 @@ fn replays_used_keys() {
     };
     let mut rejections = IdempotencyRecords::default();
     let rejected = transfer("rejected", 1, 2, 1);
-    rejections.reject(&rejected.key, &Problem::new(BankCode::InsufficientFunds, "then")).unwrap();
-    let mut known: HashMap<&str, KeyUse<'_>> =
-        rejections.iter().map(|recorded| (recorded.key, KeyUse::Recorded(recorded))).collect();
+    rejections
+        .reject(
+            &rejected.key,
+            &Problem::new(BankCode::InsufficientFunds, "then"),
+        )
+        .unwrap();
+    let mut known: HashMap<&str, KeyUse<'_>> = rejections
+        .iter()
+        .map(|recorded| (recorded.key, KeyUse::Recorded(recorded)))
+        .collect();
     known.insert("posted", KeyUse::Posted(past));
     let instructions = [
         transfer("posted", 1, 2, 6),
@@ -161,9 +218,22 @@ fn replays_used_keys() {
         rejected,
         transfer("rejected", 1, 2, 2),
     ];
-    let decisions = run(vec![account(1, 10, 0), account(2, 0, 0)], &known, &instructions);
+    let decisions = run(
+        vec![account(1, 10, 0), account(2, 0, 0)],
+        &known,
+        &instructions,
+    );
     let other = Err(Code::IdempotencyKeyReused.as_str());
-    assert_eq!(codes(&decisions), [Ok(202), other, other, Err(BankCode::InsufficientFunds.as_str()), other]);
+    assert_eq!(
+        codes(&decisions),
+        [
+            Ok(202),
+            other,
+            other,
+            Err(BankCode::InsufficientFunds.as_str()),
+            other
+        ]
+    );
     let first = decisions.responses[0].as_ref().unwrap();
     assert!(first.replayed && first.outcome.as_ref().unwrap().posting == Uuid::from_u128(7));
     assert!(decisions.postings.is_empty() && decisions.records.iter().count() == 0);
@@ -172,24 +242,47 @@ fn replays_used_keys() {
 #[test]
 fn busy_account_leaves_key_unused() {
     let mut accounts: LockedAccounts = [account(1, 10, 0), account(2, 0, 0)].into_iter().collect();
-    let instructions = [transfer("k", 1, 3, 6), deposit("k2", 2, 1), transfer("k", 1, 2, 6)];
+    let instructions = [
+        transfer("k", 1, 3, 6),
+        deposit("k2", 2, 1),
+        transfer("k", 1, 2, 6),
+    ];
     let instructions: Vec<&PostingInstruction> = instructions.iter().collect();
     let busy = |account| account == number(3);
-    let decisions =
-        decide(&mut accounts, &HashMap::new(), busy, &HashMap::new(), &instructions, || Uuid::from_u128(1))
-            .unwrap();
-    assert_eq!(codes(&decisions), [Err(Code::Overloaded.as_str()), Ok(201), Ok(201)]);
+    let decisions = decide(
+        &mut accounts,
+        &HashMap::new(),
+        busy,
+        &HashMap::new(),
+        &instructions,
+        || Uuid::from_u128(1),
+    )
+    .unwrap();
+    assert_eq!(
+        codes(&decisions),
+        [Err(Code::Overloaded.as_str()), Ok(201), Ok(201)]
+    );
 }
 
 #[test]
 fn cross_unit_transfer_is_in_transit() {
-    let kind = InstructionKind::Transfer { from: number(1), to: number(2), same_unit: false };
+    let kind = InstructionKind::Transfer {
+        from: number(1),
+        to: number(2),
+        same_unit: false,
+    };
     let instructions = [PostingInstruction::new("k", kind, cny(4), "rent")];
     let decisions = run(vec![account(1, 10, 0)], &HashMap::new(), &instructions);
     assert_eq!(codes(&decisions), [Ok(202)]);
-    let legs: Vec<_> =
-        decisions.postings[0].legs.iter().map(|leg| (leg.account.as_str(), leg.amount.minor)).collect();
-    assert_eq!(legs, [(number(1).to_string().as_str(), -4), (IN_TRANSIT, 4)]);
+    let legs: Vec<_> = decisions.postings[0]
+        .legs
+        .iter()
+        .map(|leg| (leg.account.as_str(), leg.amount.minor))
+        .collect();
+    assert_eq!(
+        legs,
+        [(number(1).to_string().as_str(), -4), (IN_TRANSIT, 4)]
+    );
     assert!(decisions.outbox.send().is_some());
 }
 
@@ -199,15 +292,28 @@ fn interbank_payment_goes_to_clearing() {
     let pay = |minor| {
         PostingInstruction::new(
             "k",
-            InstructionKind::Payment { from: number(1), to: to.clone() },
+            InstructionKind::Payment {
+                from: number(1),
+                to: to.clone(),
+            },
             cny(minor),
             "rent",
         )
     };
-    let decisions = run(vec![account(1, 10, 0)], &HashMap::new(), &[pay(4), pay(4), pay(5)]);
-    assert_eq!(codes(&decisions), [Ok(202), Ok(202), Err(Code::IdempotencyKeyReused.as_str())]);
-    let legs: Vec<_> =
-        decisions.postings[0].legs.iter().map(|leg| (leg.account.as_str(), leg.amount.minor)).collect();
+    let decisions = run(
+        vec![account(1, 10, 0)],
+        &HashMap::new(),
+        &[pay(4), pay(4), pay(5)],
+    );
+    assert_eq!(
+        codes(&decisions),
+        [Ok(202), Ok(202), Err(Code::IdempotencyKeyReused.as_str())]
+    );
+    let legs: Vec<_> = decisions.postings[0]
+        .legs
+        .iter()
+        .map(|leg| (leg.account.as_str(), leg.amount.minor))
+        .collect();
     assert_eq!(legs, [(number(1).to_string().as_str(), -4), (CLEARING, 4)]);
     assert!(
         decisions.postings.len() == 1
@@ -230,15 +336,20 @@ struct Step {
 fn step() -> impl Strategy<Value = Step> {
     let hot = || prop_oneof![2 => Just(1_u64), 3 => 1..7_u64];
     let minor = prop_oneof![8 => 1..60_i64, 1 => Just(BALANCE_MINOR_MAX)];
-    (hot(), hot(), minor, any::<bool>(), proptest::option::weighted(0.15, 1..9_usize)).prop_map(
-        |(from, to, minor, deposit, again)| Step {
+    (
+        hot(),
+        hot(),
+        minor,
+        any::<bool>(),
+        proptest::option::weighted(0.15, 1..9_usize),
+    )
+        .prop_map(|(from, to, minor, deposit, again)| Step {
             from,
             to: if from == to { from % 6 + 1 } else { to },
             minor,
             deposit,
             again,
-        },
-    )
+        })
 }
 
 proptest! {
@@ -334,7 +445,11 @@ proptest! {
 fn with_conditions(serial: u64, balance_minor: i64) -> LockedAccount {
     let fee = Fee {
         event: FeeEvent::Transfer,
-        amount: FeeAmount::Share { rate: "1%".parse().unwrap(), min_minor: 2, max_minor: None },
+        amount: FeeAmount::Share {
+            rate: "1%".parse().unwrap(),
+            min_minor: 2,
+            max_minor: None,
+        },
         free_per_month: 1,
     };
     let limits = Limits {
@@ -343,8 +458,15 @@ fn with_conditions(serial: u64, balance_minor: i64) -> LockedAccount {
         transaction_max_minor: Some(60),
         day_max_minor: Some(100),
     };
-    let conditions = Conditions { limits, fees: vec![fee], ..Conditions::default() };
-    LockedAccount { conditions: Some(Box::new(conditions)), ..account(serial, balance_minor, 0) }
+    let conditions = Conditions {
+        limits,
+        fees: vec![fee],
+        ..Conditions::default()
+    };
+    LockedAccount {
+        conditions: Some(Box::new(conditions)),
+        ..account(serial, balance_minor, 0)
+    }
 }
 
 #[test]
@@ -362,16 +484,42 @@ fn applies_limits_and_fees_per_instruction() {
     ];
     let decisions = run(accounts, &HashMap::new(), &instructions);
     let (limit, created) = (Err(BankCode::LimitExceeded.as_str()), Ok(201));
-    assert_eq!(codes(&decisions), [created, limit, created, limit, created, created, limit]);
-    let posted: Vec<_> = decisions.postings.iter().map(|draft| (draft.kind, draft.amount.minor)).collect();
-    assert_eq!(posted, [(Transfer, 50), (Transfer, 40), (Fee, 2), (Transfer, 10), (Fee, 2), (Deposit, 1)]);
+    assert_eq!(
+        codes(&decisions),
+        [created, limit, created, limit, created, created, limit]
+    );
+    let posted: Vec<_> = decisions
+        .postings
+        .iter()
+        .map(|draft| (draft.kind, draft.amount.minor))
+        .collect();
+    assert_eq!(
+        posted,
+        [
+            (Transfer, 50),
+            (Transfer, 40),
+            (Fee, 2),
+            (Transfer, 10),
+            (Fee, 2),
+            (Deposit, 1)
+        ]
+    );
     assert!(
-        decisions.postings[2].text.contains("number 2 this month, 1 are free"),
+        decisions.postings[2]
+            .text
+            .contains("number 2 this month, 1 are free"),
         "{}",
         decisions.postings[2].text
     );
-    assert!(decisions.postings[2].text.contains(&decisions.postings[1].posting.to_string()));
-    assert_eq!(decisions.postings.last().unwrap().legs[1].balance_after, Some(62));
+    assert!(
+        decisions.postings[2]
+            .text
+            .contains(&decisions.postings[1].posting.to_string())
+    );
+    assert_eq!(
+        decisions.postings.last().unwrap().legs[1].balance_after,
+        Some(62)
+    );
 }
 
 #[test]
@@ -379,25 +527,51 @@ fn counts_interbank_payment_fees_separately() {
     use PostingKind::{Fee as FeeTaken, PaymentOut, Transfer};
     let mut payer = with_conditions(1, 100);
     let fees = &mut payer.conditions.as_mut().unwrap().fees;
-    fees.push(Fee { event: FeeEvent::TransferOut, amount: FeeAmount::Flat { minor: 3 }, free_per_month: 1 });
+    fees.push(Fee {
+        event: FeeEvent::TransferOut,
+        amount: FeeAmount::Flat { minor: 3 },
+        free_per_month: 1,
+    });
     let to = Payee::new("102651000015", "6222", "Er Lang", None).unwrap();
     let pay = |key| {
         PostingInstruction::new(
             key,
-            InstructionKind::Payment { from: number(1), to: to.clone() },
+            InstructionKind::Payment {
+                from: number(1),
+                to: to.clone(),
+            },
             cny(10),
             "",
         )
     };
     let same_unit = |key| transfer(key, 1, 2, 10);
-    let instructions = [pay("free"), pay("costs"), same_unit("free, too"), same_unit("costs, too")];
-    let decisions = run(vec![payer, account(2, 0, 0)], &HashMap::new(), &instructions);
+    let instructions = [
+        pay("free"),
+        pay("costs"),
+        same_unit("free, too"),
+        same_unit("costs, too"),
+    ];
+    let decisions = run(
+        vec![payer, account(2, 0, 0)],
+        &HashMap::new(),
+        &instructions,
+    );
     assert_eq!(codes(&decisions), [Ok(202), Ok(202), Ok(201), Ok(201)]);
-    let posted: Vec<_> = decisions.postings.iter().map(|draft| (draft.kind, draft.amount.minor)).collect();
+    let posted: Vec<_> = decisions
+        .postings
+        .iter()
+        .map(|draft| (draft.kind, draft.amount.minor))
+        .collect();
     let (left, moved) = ((PaymentOut, 10), (Transfer, 10));
-    assert_eq!(posted, [left, left, (FeeTaken, 3), moved, moved, (FeeTaken, 2)]);
+    assert_eq!(
+        posted,
+        [left, left, (FeeTaken, 3), moved, moved, (FeeTaken, 2)]
+    );
     // A return finds the fee by this ID.
-    assert_eq!(decisions.postings[2].posting, fee_posting_id(decisions.postings[1].posting));
+    assert_eq!(
+        decisions.postings[2].posting,
+        fee_posting_id(decisions.postings[1].posting)
+    );
 }
 
 #[test]
@@ -411,8 +585,12 @@ fn unaffordable_fee_rejects_instruction() {
     ];
     let mut accounts_after = Vec::new();
     let decisions = run(accounts, &HashMap::new(), &instructions);
-    accounts_after
-        .extend(decisions.postings.iter().flat_map(|draft| draft.legs.iter().map(|leg| leg.balance_after)));
+    accounts_after.extend(
+        decisions
+            .postings
+            .iter()
+            .flat_map(|draft| draft.legs.iter().map(|leg| leg.balance_after)),
+    );
     assert_eq!(
         codes(&decisions),
         [
@@ -422,24 +600,52 @@ fn unaffordable_fee_rejects_instruction() {
             Ok(201)
         ]
     );
-    assert_eq!(accounts_after, [Some(40), Some(20), Some(7), Some(53), Some(5), None]);
+    assert_eq!(
+        accounts_after,
+        [Some(40), Some(20), Some(7), Some(53), Some(5), None]
+    );
 }
 
 #[test]
 fn holds_count_against_limits() {
-    let holding = |balance| LockedAccount { held_minor: 40, ..with_conditions(1, balance) };
+    let holding = |balance| LockedAccount {
+        held_minor: 40,
+        ..with_conditions(1, balance)
+    };
     let pay = |minors: [i64; 2]| minors.map(|minor| transfer(&minor.to_string(), 1, 2, minor));
-    let of_day = run(vec![holding(300), account(2, 0, 0)], &HashMap::new(), &pay([60, 1]));
-    assert_eq!(codes(&of_day), [Ok(201), Err(BankCode::LimitExceeded.as_str())], "100 a day");
-    let smallest = run(vec![holding(60), account(2, 0, 0)], &HashMap::new(), &pay([16, 15]));
-    assert_eq!(codes(&smallest), [Err(BankCode::InsufficientFunds.as_str()), Ok(201)], "never less than 5");
+    let of_day = run(
+        vec![holding(300), account(2, 0, 0)],
+        &HashMap::new(),
+        &pay([60, 1]),
+    );
+    assert_eq!(
+        codes(&of_day),
+        [Ok(201), Err(BankCode::LimitExceeded.as_str())],
+        "100 a day"
+    );
+    let smallest = run(
+        vec![holding(60), account(2, 0, 0)],
+        &HashMap::new(),
+        &pay([16, 15]),
+    );
+    assert_eq!(
+        codes(&smallest),
+        [Err(BankCode::InsufficientFunds.as_str()), Ok(201)],
+        "never less than 5"
+    );
 }
 
 #[test]
 fn denial_leaves_key_unused() {
     let mut accounts: LockedAccounts = [account(1, 10, 0)].into_iter().collect();
-    let withdrawal =
-        |key| PostingInstruction::new(key, InstructionKind::Withdrawal { from: number(1) }, cny(15), "");
+    let withdrawal = |key| {
+        PostingInstruction::new(
+            key,
+            InstructionKind::Withdrawal { from: number(1) },
+            cny(15),
+            "",
+        )
+    };
     let instructions = [
         deposit("in", 1, 5),
         withdrawal("out"),
@@ -448,15 +654,30 @@ fn denial_leaves_key_unused() {
         withdrawal("too much"),
     ];
     let denied = HashMap::from([0, 1].map(|index| (index, Problem::new(Code::Forbidden, ""))));
-    let decisions =
-        decide(&mut accounts, &HashMap::new(), |_| false, &denied, &instructions.each_ref(), Uuid::now_v7)
-            .unwrap();
+    let decisions = decide(
+        &mut accounts,
+        &HashMap::new(),
+        |_| false,
+        &denied,
+        &instructions.each_ref(),
+        Uuid::now_v7,
+    )
+    .unwrap();
     let forbidden = Err(Code::Forbidden.as_str());
     assert_eq!(
         codes(&decisions),
-        [forbidden, forbidden, Ok(201), Ok(201), Err(BankCode::InsufficientFunds.as_str())]
+        [
+            forbidden,
+            forbidden,
+            Ok(201),
+            Ok(201),
+            Err(BankCode::InsufficientFunds.as_str())
+        ]
     );
-    let legs: Vec<_> =
-        decisions.postings[1].legs.iter().map(|leg| (leg.account.clone(), leg.amount.minor)).collect();
+    let legs: Vec<_> = decisions.postings[1]
+        .legs
+        .iter()
+        .map(|leg| (leg.account.clone(), leg.amount.minor))
+        .collect();
     assert_eq!(legs, [(number(1).to_string(), -15), (CASH.to_owned(), 15)]);
 }

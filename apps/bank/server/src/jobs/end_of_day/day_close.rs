@@ -35,15 +35,26 @@ const DELETE_AGGREGATES: &str = "DELETE FROM gl_aggregates WHERE day <= $1::date
 
 /// Closes the day that is being processed and returns it.
 pub(crate) async fn close(unit: &UnitContext, day: &UnitDay) -> Result<Date, Failure> {
-    let closing = day.closing().ok_or_else(|| Failure::internal("no day is being closed"))?;
+    let closing = day
+        .closing()
+        .ok_or_else(|| Failure::internal("no day is being closed"))?;
     let (mut trial, remaining) = unit.read(&ReadAggregates(closing)).await?;
     // The day is immutable now, so the chunks need no common snapshot.
     for part in chunks(remaining) {
         trial.merge(&unit.read(&SumChunk { day: closing, part }).await?);
     }
     trial.clear(accounting_rules()?.chart, centre()?);
-    let year = if is_year_end(closing) { Some(unit.read(&TurnoverBefore(closing)).await?) } else { None };
-    unit.write(&Close { day: closing, trial: &trial, year: year.as_ref() }).await?;
+    let year = if is_year_end(closing) {
+        Some(unit.read(&TurnoverBefore(closing)).await?)
+    } else {
+        None
+    };
+    unit.write(&Close {
+        day: closing,
+        trial: &trial,
+        year: year.as_ref(),
+    })
+    .await?;
     Ok(closing)
 }
 
@@ -53,7 +64,10 @@ struct ReadAggregates(Date);
 impl TransactionBody for ReadAggregates {
     type Output = (TrialBalance, RangeInclusive<i64>);
     async fn run(&self, tx: &Transaction) -> Result<Self::Output, Failure> {
-        Ok((aggregated_turnover(tx, self.0).await?, unaggregated_range(tx).await?))
+        Ok((
+            aggregated_turnover(tx, self.0).await?,
+            unaggregated_range(tx).await?,
+        ))
     }
 }
 

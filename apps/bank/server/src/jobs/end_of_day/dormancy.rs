@@ -42,7 +42,17 @@ pub(crate) async fn process_slice(
     let (after, through) = bounds(slice);
     let limit = i64::try_from(max_rows).unwrap_or(i64::MAX);
     let found = tx
-        .query(CANDIDATES, &[&after, &through, &slice.day, &DORMANT_AFTER_DAYS, &DOCUMENT_GRACE_DAYS, &limit])
+        .query(
+            CANDIDATES,
+            &[
+                &after,
+                &through,
+                &slice.day,
+                &DORMANT_AFTER_DAYS,
+                &DOCUMENT_GRACE_DAYS,
+                &limit,
+            ],
+        )
         .await?;
     let (mut accounts, mut idle, mut customers) = (Vec::new(), Vec::new(), Vec::new());
     for row in &found {
@@ -69,9 +79,19 @@ pub(crate) async fn process_slice(
 
 async fn mark_dormant(tx: &Transaction, account: AccountNumber) -> Result<(), Failure> {
     let step = LifecycleTransition::FallDormant;
-    let task = Task::AccountStep { account, step, to: None, text: String::new() };
-    match journaling::journaled(tx, &task, Initiator::System, ChangeAccountState { account, step }.run(tx))
-        .await
+    let task = Task::AccountStep {
+        account,
+        step,
+        to: None,
+        text: String::new(),
+    };
+    match journaling::journaled(
+        tx,
+        &task,
+        Initiator::System,
+        ChangeAccountState { account, step }.run(tx),
+    )
+    .await
     {
         // The account had activity after the cut-off.
         Ok(_) | Err(Failure::Rejected(_)) => Ok(()),

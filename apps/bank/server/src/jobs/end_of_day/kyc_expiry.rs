@@ -60,8 +60,16 @@ pub(crate) async fn lock(
 /// Suspends a customer, with the same transition and journal record as a manual request.
 pub(crate) async fn suspend(tx: &Transaction, customer: &str) -> Result<(), Failure> {
     let step = PartyTransition::Suspend;
-    let task = Task::CustomerStep { customer: customer.to_owned(), step };
-    journaling::journaled(tx, &task, Initiator::System, ChangeCustomerState { customer, step }.run(tx))
-        .await?;
+    let task = Task::CustomerStep {
+        customer: customer.to_owned(),
+        step,
+    };
+    journaling::journaled(
+        tx,
+        &task,
+        Initiator::System,
+        ChangeCustomerState { customer, step }.run(tx),
+    )
+    .await?;
     tx.query(SUSPENDED, &[&customer]).await.map(drop)
 }

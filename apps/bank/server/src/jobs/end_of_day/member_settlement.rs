@@ -15,20 +15,33 @@ use crate::ledger::writer::{NewPosting, gl_leg};
 
 /// Settles the day's intermember positions and adds the entries to `trial`. Must run in the transaction that
 /// closes the day.
-pub(crate) async fn settle(tx: &Transaction, day: Date, trial: &mut TrialBalance) -> Result<(), Failure> {
+pub(crate) async fn settle(
+    tx: &Transaction,
+    day: Date,
+    trial: &mut TrialBalance,
+) -> Result<(), Failure> {
     let mut postings = Vec::new();
     let mut booked = Vec::new();
     for ((member, currency), minor) in trial.positions(accounting_rules()?.chart, centre()?) {
-        let minor =
-            i64::try_from(minor).map_err(|_| Failure::internal("a member's position is out of range"))?;
+        let minor = i64::try_from(minor)
+            .map_err(|_| Failure::internal("a member's position is out of range"))?;
         let amount = Money::new(minor.saturating_abs(), currency);
         // The centre credits a net creditor's settlement account.
-        let sides = if minor > 0 { [Side::Credit, Side::Debit] } else { [Side::Debit, Side::Credit] };
+        let sides = if minor > 0 {
+            [Side::Credit, Side::Debit]
+        } else {
+            [Side::Debit, Side::Credit]
+        };
         let (own, all) = (centre()?.desk(&member), centre()?.entity());
         let chart = accounting_rules()?.chart;
         let line = |place: &_, purpose, side| {
             let code = chart.for_purpose(purpose);
-            Entry { entity: Clone::clone(place), code, side, amount }
+            Entry {
+                entity: Clone::clone(place),
+                code,
+                side,
+                amount,
+            }
         };
         let entries = [
             line(&own, Purpose::Intermember, sides[0]),
@@ -37,7 +50,13 @@ pub(crate) async fn settle(tx: &Transaction, day: Date, trial: &mut TrialBalance
             line(&all, Purpose::OfMembers, sides[0]),
         ];
         let text = format!("settlement of {member}, {day}");
-        let draft = NewPosting::new(Uuid::now_v7(), PostingKind::MemberSettlement, BANK, amount, &text);
+        let draft = NewPosting::new(
+            Uuid::now_v7(),
+            PostingKind::MemberSettlement,
+            BANK,
+            amount,
+            &text,
+        );
         postings.push(NewPosting {
             booking_day: Some(day),
             legs: entries.iter().map(gl_leg).collect(),
@@ -51,7 +70,8 @@ pub(crate) async fn settle(tx: &Transaction, day: Date, trial: &mut TrialBalance
     let (_, mut writer) = LockedAccounts::lock(tx, &[], booked.len()).await?;
     writer.post(tx, postings).await?;
     trial.merge(
-        &TrialBalance::of(accounting_rules()?.chart, &booked).map_err(|error| internal_error(&error))?,
+        &TrialBalance::of(accounting_rules()?.chart, &booked)
+            .map_err(|error| internal_error(&error))?,
     );
     Ok(())
 }

@@ -31,7 +31,11 @@ pub(crate) struct Metrics {
 
 impl Metrics {
     pub(crate) fn register(&self, registry: &mut Registry) {
-        registry.register("end_of_day_closing", "1 while a day is being closed", self.closing.clone());
+        registry.register(
+            "end_of_day_closing",
+            "1 while a day is being closed",
+            self.closing.clone(),
+        );
         registry.register(
             "end_of_day_accounts",
             "Accounts processed by end-of-day steps",
@@ -45,16 +49,27 @@ impl Metrics {
     }
 
     pub(crate) fn set_closing(&self, unit: &UnitId, day: &UnitDay) {
-        let labels = UnitLabels { unit: unit.to_string() };
-        self.closing.get_or_create(&labels).set(i64::from(day.closing().is_some()));
+        let labels = UnitLabels {
+            unit: unit.to_string(),
+        };
+        self.closing
+            .get_or_create(&labels)
+            .set(i64::from(day.closing().is_some()));
     }
 
     pub(crate) fn record_accounts(&self, unit: &UnitId, step: Step, accounts: usize) {
-        let labels = StepLabels { unit: unit.to_string(), step: step_name(step) };
+        let labels = StepLabels {
+            unit: unit.to_string(),
+            step: step_name(step),
+        };
         self.accounts.get_or_create(&labels).inc_by(accounts as u64);
     }
 
     pub(crate) fn record_failure(&self, unit: &UnitId) {
-        self.failures.get_or_create(&UnitLabels { unit: unit.to_string() }).inc();
+        self.failures
+            .get_or_create(&UnitLabels {
+                unit: unit.to_string(),
+            })
+            .inc();
     }
 }

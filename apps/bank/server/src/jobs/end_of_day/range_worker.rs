@@ -27,7 +27,14 @@ pub(crate) async fn process_range(
 ) -> Result<(), Failure> {
     let mut size = ACCOUNTS;
     loop {
-        match unit.write(&Slice { range, size, catalog }).await {
+        match unit
+            .write(&Slice {
+                range,
+                size,
+                catalog,
+            })
+            .await
+        {
             Ok(None) => return Ok(()),
             Ok(Some((step, accounts))) => {
                 metrics.record_accounts(unit.unit().name(), step, accounts);
@@ -55,14 +62,17 @@ impl TransactionBody for Slice<'_> {
     type Output = Option<(Step, usize)>;
 
     async fn run(&self, tx: &Transaction) -> Result<Self::Output, Failure> {
-        let Some(slice) = business_day::read(tx).await?.next_slice(self.range) else { return Ok(None) };
+        let Some(slice) = business_day::read(tx).await?.next_slice(self.range) else {
+            return Ok(None);
+        };
         let done = self.run_step(tx, slice).await?;
         // Lock the day last, because all range workers contend for it.
         let mut day = business_day::lock(tx).await?;
-        day.advance(slice, done.reached).map_err(|error| match error {
-            DayError::Stale => concurrent_update(),
-            error => internal_error(&error),
-        })?;
+        day.advance(slice, done.reached)
+            .map_err(|error| match error {
+                DayError::Stale => concurrent_update(),
+                error => internal_error(&error),
+            })?;
         business_day::write(tx, &day).await?;
         Ok(Some((slice.step, done.accounts)))
     }
@@ -73,7 +83,9 @@ impl Slice<'_> {
         match slice.step {
             Step::Loans => loans::close_slice(tx, slice, self.size, self.catalog).await,
             Step::Deposits => deposits::accrue_slice(tx, slice, self.size, self.catalog).await,
-            Step::Receivables => receivables::collect_slice(tx, slice, self.size, self.catalog).await,
+            Step::Receivables => {
+                receivables::collect_slice(tx, slice, self.size, self.catalog).await
+            }
             Step::Dormancy => dormancy::process_slice(tx, slice, self.size).await,
         }
     }

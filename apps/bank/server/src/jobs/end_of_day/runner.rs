@@ -61,9 +61,10 @@ pub(crate) async fn run(unit: UnitContext, cut_off: Option<Time>, metrics: &Metr
                 }
                 // A failure that needs an operator carries its own retry delay.
                 match failure {
-                    Failure::Rejected(Problem { retry_after: Some(seconds), .. }) => {
-                        Duration::from_secs(seconds.into())
-                    }
+                    Failure::Rejected(Problem {
+                        retry_after: Some(seconds),
+                        ..
+                    }) => Duration::from_secs(seconds.into()),
                     _ => RETRY,
                 }
             }
@@ -73,7 +74,11 @@ pub(crate) async fn run(unit: UnitContext, cut_off: Option<Time>, metrics: &Metr
 }
 
 /// Runs the next phase. Returns false if idle.
-async fn step(unit: &UnitContext, cut_off: Option<Time>, metrics: &Metrics) -> Result<bool, Failure> {
+async fn step(
+    unit: &UnitContext,
+    cut_off: Option<Time>,
+    metrics: &Metrics,
+) -> Result<bool, Failure> {
     let day = unit.read(&ReadDay).await?;
     metrics.set_closing(unit.unit().name(), &day);
     match day.phase() {
@@ -91,7 +96,10 @@ async fn step(unit: &UnitContext, cut_off: Option<Time>, metrics: &Metrics) -> R
             let catalog = unit.read(&ReadCatalog).await?;
             let ranges = 0..day.ranges().len();
             let each = ranges.map(|range| process_range(unit, range, &catalog, metrics));
-            join_all(each).await.into_iter().collect::<Result<(), Failure>>()?;
+            join_all(each)
+                .await
+                .into_iter()
+                .collect::<Result<(), Failure>>()?;
         }
         Phase::TrialBalance if unit.read(&IsClosingHeld).await? => return Ok(false),
         Phase::TrialBalance => {
@@ -121,7 +129,11 @@ impl TransactionBody for Start {
     async fn run(&self, tx: &Transaction) -> Result<(), Failure> {
         let mut bounds = Vec::new();
         for row in tx.query(BOUNDS, &[]).await? {
-            bounds.extend(row.try_get::<_, &str>("bound")?.parse::<AccountNumber>().ok());
+            bounds.extend(
+                row.try_get::<_, &str>("bound")?
+                    .parse::<AccountNumber>()
+                    .ok(),
+            );
         }
         let mut day = business_day::lock(tx).await?;
         match day.start(self.step, &split_points(&bounds, RANGES)) {
@@ -136,8 +148,10 @@ impl TransactionBody for Start {
 /// Chooses boundaries of roughly equal ranges from equal-frequency histogram bounds.
 fn split_points(bounds: &[AccountNumber], ranges: usize) -> Vec<AccountNumber> {
     let ranges = ranges.min(RANGES_MAX);
-    let mut cuts: Vec<_> =
-        (1..ranges).filter_map(|n| bounds.get(bounds.len() * n / ranges)).copied().collect();
+    let mut cuts: Vec<_> = (1..ranges)
+        .filter_map(|n| bounds.get(bounds.len() * n / ranges))
+        .copied()
+        .collect();
     cuts.sort_unstable();
     cuts.dedup();
     cuts
@@ -153,18 +167,30 @@ mod tests {
     fn splits_ranges_evenly() {
         let number = |serial| AccountNumber::new(Slot::new(1).unwrap(), serial).unwrap();
         let bounds: Vec<_> = (0..=100).map(|n| number(n * 10)).collect();
-        assert_eq!(split_points(&bounds, 4), [number(250), number(500), number(750)]);
+        assert_eq!(
+            split_points(&bounds, 4),
+            [number(250), number(500), number(750)]
+        );
         assert_eq!(split_points(&bounds[..1], 4), [number(0)]);
-        assert!(split_points(&[], 4).is_empty(), "one range without statistics");
+        assert!(
+            split_points(&[], 4).is_empty(),
+            "one range without statistics"
+        );
     }
 
     #[test]
     fn internal_error_includes_causes() {
         let account = number_of(7);
         let why = dujiang_bank_domain::end_of_day::ProcessingError::NoPayee;
-        let error = dujiang_bank_domain::end_of_day::SliceError { account, cause: why };
+        let error = dujiang_bank_domain::end_of_day::SliceError {
+            account,
+            cause: why,
+        };
         let message = internal_error(&error).to_string();
-        assert!(message.contains(&account.to_string()) && message.contains("no payout account"), "{message}");
+        assert!(
+            message.contains(&account.to_string()) && message.contains("no payout account"),
+            "{message}"
+        );
     }
 
     fn number_of(serial: u64) -> AccountNumber {

@@ -41,9 +41,14 @@ impl TransactionBody for CloseAccount<'_> {
         // One statement locks both accounts in number order, which prevents deadlocks.
         let numbers: Vec<AccountNumber> = std::iter::once(self.account).chain(self.to).collect();
         let (mut accounts, writer) = LockedAccounts::lock(tx, &numbers, 0).await?;
-        let account = accounts.get(self.account).map_err(Failure::Rejected)?.clone();
+        let account = accounts
+            .get(self.account)
+            .map_err(Failure::Rejected)?
+            .clone();
         require_current_account(&account)?;
-        account.blocked_minor(AccountAction::Closing).map_err(Failure::Rejected)?;
+        account
+            .blocked_minor(AccountAction::Closing)
+            .map_err(Failure::Rejected)?;
         let mut state = account.state();
         let name = self.account.to_string();
         let row = tx.query_one(IN_FLIGHT, &[&name]).await?;
@@ -53,7 +58,10 @@ impl TransactionBody for CloseAccount<'_> {
         }
         let zero = Money::zero(account.currency);
         if matches!(state.lifecycle(), Lifecycle::Active | Lifecycle::Dormant) {
-            let rest = AccountPosition { balance: zero, has_pending_items: in_flight };
+            let rest = AccountPosition {
+                balance: zero,
+                has_pending_items: in_flight,
+            };
             state
                 .transition(LifecycleTransition::GiveNotice, rest, writer.day())
                 .map_err(|error| state_rejection(&error))?;
@@ -66,7 +74,10 @@ impl TransactionBody for CloseAccount<'_> {
         state
             .transition(
                 LifecycleTransition::Close,
-                AccountPosition { balance: left, has_pending_items: in_flight },
+                AccountPosition {
+                    balance: left,
+                    has_pending_items: in_flight,
+                },
                 writer.day(),
             )
             .map_err(|error| state_rejection(&error))?;
@@ -94,18 +105,36 @@ impl CloseAccount<'_> {
         let (mut accounts, mut writer) = LockedAccounts::lock(tx, numbers, 2).await?;
         let account = accounts.get(self.account).map_err(Failure::Rejected)?;
         let balance = Money::new(account.balance_minor, account.currency);
-        let Some(to) = self.to.filter(|_| balance.minor > 0) else { return Ok((balance, None)) };
+        let Some(to) = self.to.filter(|_| balance.minor > 0) else {
+            return Ok((balance, None));
+        };
         let out = account.close_out().map_err(Failure::Rejected)?;
         read_conditions(tx, &mut accounts, &mut writer, 0).await?;
         let receiver = accounts.get(to).map_err(Failure::Rejected)?;
-        receiver.require_currency(balance.currency).map_err(Failure::Rejected)?;
+        receiver
+            .require_currency(balance.currency)
+            .map_err(Failure::Rejected)?;
         let into = receiver.credit(balance.minor).map_err(Failure::Rejected)?;
         let own = self.account.to_string();
-        let text = if self.text.is_empty() { format!("closing of {own}") } else { self.text.to_owned() };
+        let text = if self.text.is_empty() {
+            format!("closing of {own}")
+        } else {
+            self.text.to_owned()
+        };
         let posting = Uuid::now_v7();
         let draft = NewPosting::new(posting, PostingKind::Transfer, &own, balance, &text);
         let (key, to_account) = (Some(self.key.to_owned()), Some(to.to_string()));
-        writer.post(tx, vec![NewPosting { key, to_account, legs: vec![out, into], ..draft }]).await?;
+        writer
+            .post(
+                tx,
+                vec![NewPosting {
+                    key,
+                    to_account,
+                    legs: vec![out, into],
+                    ..draft
+                }],
+            )
+            .await?;
         Ok((balance, Some(posting)))
     }
 }

@@ -37,8 +37,10 @@ impl ParentAccount {
         account: AccountNumber,
         currency: Currency,
     ) -> Result<Self, Failure> {
-        let row =
-            tx.query_opt(READ, &[&account.to_string()]).await?.ok_or_else(|| account_not_found(account))?;
+        let row = tx
+            .query_opt(READ, &[&account.to_string()])
+            .await?
+            .ok_or_else(|| account_not_found(account))?;
         // KYC was checked at opening, but the customer's state may have changed.
         require_eligible(row.try_get("state")?, false)?;
         let origin = Self {
@@ -53,8 +55,10 @@ impl ParentAccount {
         if origin.currency == currency {
             return Ok(origin);
         }
-        let detail =
-            format!("{account} is denominated in {}, but the amount is in {currency}", origin.currency);
+        let detail = format!(
+            "{account} is denominated in {}, but the amount is in {currency}",
+            origin.currency
+        );
         Err(Failure::rejected(BankCode::CurrencyMismatch, detail))
     }
 
@@ -66,9 +70,11 @@ impl ParentAccount {
         day: Date,
     ) -> Result<(u32, &'c Product), Failure> {
         let not_offered = |detail| Failure::rejected(BankCode::ProductNotOffered, detail);
-        let line =
-            catalog.line(product).map_err(|_| not_offered(format!("product {product} was not found")))?;
-        line.on_offer(&self.member, &self.cohort, day).map_err(|error| not_offered(error.to_string()))
+        let line = catalog
+            .line(product)
+            .map_err(|_| not_offered(format!("product {product} was not found")))?;
+        line.on_offer(&self.member, &self.cohort, day)
+            .map_err(|error| not_offered(error.to_string()))
     }
 
     /// Opens a linked account whose lowest balance is `limit_minor`.
@@ -82,7 +88,8 @@ impl ParentAccount {
         let row = tx.query_one(SERIAL, &[]).await?;
         let serial = u64::try_from(row.try_get::<_, i64>("serial")?).ok();
         let number = serial.and_then(|serial| AccountNumber::new(self.account.slot(), serial));
-        let number = number.ok_or_else(|| Failure::internal("the unit's account numbers are exhausted"))?;
+        let number =
+            number.ok_or_else(|| Failure::internal("the unit's account numbers are exhausted"))?;
         let version = i32::try_from(version).map_err(|_| Failure::internal("too many versions"))?;
         tx.query(
             OPEN,

@@ -97,20 +97,31 @@ impl OpenAccount {
         require_kyc: bool,
         resolver: AccountResolver<'_>,
     ) -> Result<Self, Problem> {
-        let AccountRequest { currency, member, branch, limit_minor, product, cohort, interest_to } = request;
+        let AccountRequest {
+            currency,
+            member,
+            branch,
+            limit_minor,
+            product,
+            cohort,
+            interest_to,
+        } = request;
         let currency = input::currency(&currency)?;
         let product = product.unwrap_or_else(|| default_product(DEFAULT_PRODUCT_CLASS, currency));
         input::product(&product)?;
         input::cohort(&cohort)?;
         let named = MemberId::new(&*member).is_ok() && BranchId::new(&*branch).is_ok();
         if !named || member == CENTRE || branch == CENTRE {
-            let detail =
-                format!("member and branch must have 1 to 32 of a-z, 0-9 and '-', and must not be {CENTRE}");
+            let detail = format!(
+                "member and branch must have 1 to 32 of a-z, 0-9 and '-', and must not be {CENTRE}"
+            );
             return Err(Problem::new(Code::RequestInvalid, detail));
         }
         let limit_minor = input::limit(limit_minor)?;
-        let interest_to =
-            resolver.resolve_optional(interest_to.as_deref()).await.map_err(Failure::into_problem)?;
+        let interest_to = resolver
+            .resolve_optional(interest_to.as_deref())
+            .await
+            .map_err(Failure::into_problem)?;
         Ok(Self {
             customer,
             member,
@@ -140,7 +151,10 @@ pub(crate) fn require_eligible(state: Option<&str>, require_kyc: bool) -> Result
     let rejected = |detail| Err(Failure::rejected(Code::Rejected, detail));
     match state.map(enum_from_text::<PartyState>).transpose()? {
         Some(state) if state.permits(PartyAction::Open) => Ok(()),
-        Some(state) => rejected(format!("a customer in state {} cannot open an account", state.name())),
+        Some(state) => rejected(format!(
+            "a customer in state {} cannot open an account",
+            state.name()
+        )),
         None if require_kyc => rejected("the customer must complete KYC first".to_owned()),
         None => Ok(()),
     }
@@ -160,20 +174,48 @@ impl TransactionBody for OpenAccount {
         }
         let serial: i64 = scalar(tx.query_opt(SERIAL, &[]).await?)?;
         let slot = slot_of(self.customer.as_bytes());
-        let number = u64::try_from(serial).ok().and_then(|serial| AccountNumber::new(slot, serial));
-        let number =
-            number.ok_or_else(|| Failure::internal("the unit's account numbers are exhausted"))?.to_string();
-        let offer = products::offer(tx, &self.product, &self.member, &self.cohort, self.currency).await?;
-        let Self { customer, member, branch, limit_minor, product, cohort, .. } = self;
+        let number = u64::try_from(serial)
+            .ok()
+            .and_then(|serial| AccountNumber::new(slot, serial));
+        let number = number
+            .ok_or_else(|| Failure::internal("the unit's account numbers are exhausted"))?
+            .to_string();
+        let offer =
+            products::offer(tx, &self.product, &self.member, &self.cohort, self.currency).await?;
+        let Self {
+            customer,
+            member,
+            branch,
+            limit_minor,
+            product,
+            cohort,
+            ..
+        } = self;
         let code = self.currency.code();
         tx.query(
             OPEN,
-            &[&number, customer, member, branch, &code, limit_minor, product, &offer.version, cohort],
+            &[
+                &number,
+                customer,
+                member,
+                branch,
+                &code,
+                limit_minor,
+                product,
+                &offer.version,
+                cohort,
+            ],
         )
         .await?;
         set_interest_payee(tx, &number, &offer, self.interest_to).await?;
         if offer.fee_minor != 0 {
-            charge_opening(tx, &number, offer.today, Money::new(offer.fee_minor, self.currency)).await?;
+            charge_opening(
+                tx,
+                &number,
+                offer.today,
+                Money::new(offer.fee_minor, self.currency),
+            )
+            .await?;
         }
         let account = Account {
             account: number,
@@ -203,12 +245,17 @@ async fn set_interest_payee(
     match to {
         None if offer.compounds => Ok(()),
         None => rejected("the product pays interest to another account; set interest_to"),
-        Some(_) if offer.compounds => rejected("the product capitalizes interest; omit interest_to"),
-        Some(to) => match tx.query_opt(INSERT_INTEREST_PAYEE, &[&account, &to.to_string()]).await? {
+        Some(_) if offer.compounds => {
+            rejected("the product capitalizes interest; omit interest_to")
+        }
+        Some(to) => match tx
+            .query_opt(INSERT_INTEREST_PAYEE, &[&account, &to.to_string()])
+            .await?
+        {
             Some(_) => Ok(()),
-            None => {
-                rejected("interest_to must be an open current account of the same unit, member and currency")
-            }
+            None => rejected(
+                "interest_to must be an open current account of the same unit, member and currency",
+            ),
         },
     }
 }

@@ -1,7 +1,8 @@
 //! Account state transitions and blocks. The ledger enforces them on every posting.
 
 use dujiang_bank_domain::parties::state::{
-    AccountPosition, AccountState, Block, BlockReason, BlockScope, Lifecycle, LifecycleTransition, StateError,
+    AccountPosition, AccountState, Block, BlockReason, BlockScope, Lifecycle, LifecycleTransition,
+    StateError,
 };
 use dujiang_bank_domain::{AccountNumber, Money};
 use dujiang_sdk::{Code, Failure, StoredResponse, Transaction, TransactionBody};
@@ -20,7 +21,8 @@ use crate::ledger::locking::LockedAccounts;
 use crate::ledger::restrictions::block_from_row;
 use crate::ledger::writer::PostingWriter;
 
-const NEXT: &str = "SELECT coalesce(max(block), 0) + 1 AS block FROM account_blocks WHERE account = $1";
+const NEXT: &str =
+    "SELECT coalesce(max(block), 0) + 1 AS block FROM account_blocks WHERE account = $1";
 const INSERT_BLOCK: &str = "
     INSERT INTO account_blocks (account, block, scope, reason, note, amount_minor, from_day, until_day, placed_by)
     VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)";
@@ -56,7 +58,10 @@ pub(super) fn state_rejection(error: &StateError) -> Failure {
 }
 
 /// Locks a current account and returns it with the open day.
-async fn lock(tx: &Transaction, number: AccountNumber) -> Result<(LockedAccount, PostingWriter), Failure> {
+async fn lock(
+    tx: &Transaction,
+    number: AccountNumber,
+) -> Result<(LockedAccount, PostingWriter), Failure> {
     let (mut accounts, writer) = LockedAccounts::lock(tx, &[number], 0).await?;
     let account = accounts.get(number).map_err(Failure::Rejected)?.clone();
     require_current_account(&account)?;
@@ -68,7 +73,8 @@ pub(super) fn require_current_account(account: &LockedAccount) -> Result<(), Fai
     if !account.is_bank_managed() {
         return Ok(());
     }
-    let detail = "loans and time deposits have no separate state or blocks; use the linked current account";
+    let detail =
+        "loans and time deposits have no separate state or blocks; use the linked current account";
     Err(Failure::rejected(Code::Rejected, detail))
 }
 
@@ -93,7 +99,9 @@ impl TransactionBody for PlaceBlock<'_> {
         let name = self.account.to_string();
         let number: i32 = tx.query_one(NEXT, &[&name]).await?.try_get("block")?;
         let block = Block {
-            id: number.try_into().map_err(|_| Failure::internal("negative block number"))?,
+            id: number
+                .try_into()
+                .map_err(|_| Failure::internal("negative block number"))?,
             scope: self.scope,
             reason: self.reason,
             note: self.note.to_owned(),
@@ -101,16 +109,32 @@ impl TransactionBody for PlaceBlock<'_> {
             from: writer.day(),
             until: self.until,
         };
-        account.state().block(block).map_err(|error| state_rejection(&error))?;
+        account
+            .state()
+            .block(block)
+            .map_err(|error| state_rejection(&error))?;
         let (scope, reason) = (enum_to_text(&self.scope)?, enum_to_text(&self.reason)?);
         let minor = self.amount.map(|amount| amount.minor);
         let (from, until) = (writer.day(), self.until);
         tx.query(
             INSERT_BLOCK,
-            &[&name, &number, &scope, &reason, &self.note, &minor, &from, &until, &self.officer],
+            &[
+                &name,
+                &number,
+                &scope,
+                &reason,
+                &self.note,
+                &minor,
+                &from,
+                &until,
+                &self.officer,
+            ],
         )
         .await?;
-        StoredResponse::json(StatusCode::CREATED, &BlockView::read(tx, self.account, number).await?)
+        StoredResponse::json(
+            StatusCode::CREATED,
+            &BlockView::read(tx, self.account, number).await?,
+        )
     }
 }
 
@@ -128,9 +152,19 @@ impl TransactionBody for LiftBlock<'_> {
     async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
         let (account, _) = lock(tx, self.account).await?;
         let block = u32::try_from(self.block).unwrap_or_default();
-        account.state().lift(block, self.reason).map_err(|error| state_rejection(&error))?;
-        tx.query(LIFT, &[&self.account.to_string(), &self.block, &self.officer]).await?;
-        StoredResponse::json(StatusCode::CREATED, &BlockView::read(tx, self.account, self.block).await?)
+        account
+            .state()
+            .lift(block, self.reason)
+            .map_err(|error| state_rejection(&error))?;
+        tx.query(
+            LIFT,
+            &[&self.account.to_string(), &self.block, &self.officer],
+        )
+        .await?;
+        StoredResponse::json(
+            StatusCode::CREATED,
+            &BlockView::read(tx, self.account, self.block).await?,
+        )
     }
 }
 
@@ -148,15 +182,23 @@ impl TransactionBody for ChangeAccountState {
         if self.step == LifecycleTransition::FallDormant
             && !state.is_idle(last_activity(tx, self.account).await?, writer.day())
         {
-            return Err(Failure::rejected(Code::Rejected, "the account had activity within the last year"));
+            return Err(Failure::rejected(
+                Code::Rejected,
+                "the account had activity within the last year",
+            ));
         }
         let rest = AccountPosition {
             balance: Money::new(account.balance_minor, account.currency),
             has_pending_items: true,
         };
-        state.transition(self.step, rest, writer.day()).map_err(|error| state_rejection(&error))?;
+        state
+            .transition(self.step, rest, writer.day())
+            .map_err(|error| state_rejection(&error))?;
         save_state(tx, self.account, &state, writer.day()).await?;
-        StoredResponse::json(StatusCode::CREATED, &AccountStateView::read(tx, self.account).await?)
+        StoredResponse::json(
+            StatusCode::CREATED,
+            &AccountStateView::read(tx, self.account).await?,
+        )
     }
 }
 
@@ -177,7 +219,9 @@ pub(super) async fn save_state(
 ) -> Result<(), Failure> {
     let (name, active) = (account.to_string(), state.lifecycle() == Lifecycle::Active);
     tx.query(SET, &[&name, &state.lifecycle().name()]).await?;
-    tx.query(RESET_ACTIVITY, &[&name, &active.then_some(day)]).await.map(drop)
+    tx.query(RESET_ACTIVITY, &[&name, &active.then_some(day)])
+        .await
+        .map(drop)
 }
 
 /// An account block.
@@ -236,7 +280,11 @@ impl BlockView {
         })
     }
 
-    pub(crate) async fn read(tx: &Transaction, account: AccountNumber, block: i32) -> Result<Self, Failure> {
+    pub(crate) async fn read(
+        tx: &Transaction,
+        account: AccountNumber,
+        block: i32,
+    ) -> Result<Self, Failure> {
         Self::from_row(&tx.query_one(BLOCK, &[&account.to_string(), &block]).await?)
     }
 }
@@ -271,11 +319,17 @@ pub(crate) struct ClosureSettlement {
 impl AccountStateView {
     pub(crate) async fn read(tx: &Transaction, account: AccountNumber) -> Result<Self, Failure> {
         let name = account.to_string();
-        let row = tx.query_opt(STATE, &[&name]).await?.ok_or_else(|| account_not_found(account))?;
+        let row = tx
+            .query_opt(STATE, &[&name])
+            .await?
+            .ok_or_else(|| account_not_found(account))?;
         let blocks = tx.query(BLOCKS, &[&name, &LIST_MAX]).await?;
         Ok(Self {
             state: enum_from_text(row.try_get("state")?)?,
-            blocks: blocks.iter().map(BlockView::from_row).collect::<Result<_, _>>()?,
+            blocks: blocks
+                .iter()
+                .map(BlockView::from_row)
+                .collect::<Result<_, _>>()?,
             settled: None,
         })
     }

@@ -30,7 +30,10 @@ pub(crate) struct IdentityClaim {
 
 /// Does not disclose the other customer's number.
 fn taken() -> Failure {
-    Failure::rejected(Code::AlreadyExists, "the document belongs to another customer")
+    Failure::rejected(
+        Code::AlreadyExists,
+        "the document belongs to another customer",
+    )
 }
 
 impl IdentityClaim {
@@ -46,15 +49,23 @@ impl IdentityClaim {
     }
 
     /// Fails with `resource.already_exists` if another customer has the document.
-    pub(super) async fn make(&self, tx: &Transaction, context: &UnitContext) -> Result<(), Failure> {
+    pub(super) async fn make(
+        &self,
+        tx: &Transaction,
+        context: &UnitContext,
+    ) -> Result<(), Failure> {
         if context.unit().owns(self.slot()) {
             return self.store(tx).await;
         }
         let to = AccountNumber::new(self.slot(), 0)
             .ok_or_else(|| Failure::internal("a slot has no account number"))?;
         let payload = serde_json::to_value(self).map_err(|error| internal_error(&error))?;
-        let message =
-            Message { id: Uuid::now_v7(), to: to.to_string(), kind: CLAIM_MESSAGE.to_owned(), payload };
+        let message = Message {
+            id: Uuid::now_v7(),
+            to: to.to_string(),
+            kind: CLAIM_MESSAGE.to_owned(),
+            payload,
+        };
         match context.call(&message).await? {
             MessageOutcome::Applied => Ok(()),
             _ => Err(taken()),
@@ -63,11 +74,18 @@ impl IdentityClaim {
 
     async fn store(&self, tx: &Transaction) -> Result<(), Failure> {
         let owner = tx.query_one(CLAIM, &[&self.digest, &self.customer]).await?;
-        if owner.try_get::<_, &str>(0)? == self.customer { Ok(()) } else { Err(taken()) }
+        if owner.try_get::<_, &str>(0)? == self.customer {
+            Ok(())
+        } else {
+            Err(taken())
+        }
     }
 }
 
 /// Stores the claim of another unit.
 pub(crate) async fn receive(tx: &Transaction, message: &Message) -> Result<(), Failure> {
-    IdentityClaim::deserialize(&message.payload).map_err(|error| internal_error(&error))?.store(tx).await
+    IdentityClaim::deserialize(&message.payload)
+        .map_err(|error| internal_error(&error))?
+        .store(tx)
+        .await
 }

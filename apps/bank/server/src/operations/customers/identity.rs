@@ -61,21 +61,21 @@ impl DocumentBody {
     pub(crate) fn masked(&self) -> String {
         match self {
             Self::CreditCode { number } => number.clone(),
-            Self::Resident { number } | Self::Passport { number, .. } | Self::Other { number, .. } => {
-                mask::number(number)
-            }
+            Self::Resident { number }
+            | Self::Passport { number, .. }
+            | Self::Other { number, .. } => mask::number(number),
         }
     }
 
     /// Validates the document's number as of `today`.
     pub(crate) fn check(&self, today: Date) -> Result<IdentityDocument, Problem> {
         match self {
-            Self::Resident { number } => {
-                ResidentId::parse(number, today).map(IdentityDocument::Resident).map_err(invalid)
-            }
-            Self::CreditCode { number } => {
-                CreditCode::parse(number).map(IdentityDocument::CreditCode).map_err(invalid)
-            }
+            Self::Resident { number } => ResidentId::parse(number, today)
+                .map(IdentityDocument::Resident)
+                .map_err(invalid),
+            Self::CreditCode { number } => CreditCode::parse(number)
+                .map(IdentityDocument::CreditCode)
+                .map_err(invalid),
             Self::Passport { number, country } => {
                 IdentityDocument::passport(number, country).map_err(invalid)
             }
@@ -90,7 +90,11 @@ pub(crate) fn identity_key(document: &IdentityDocument) -> String {
         IdentityDocument::Resident(id) => format!("resident {}", id.reveal()),
         IdentityDocument::CreditCode(code) => format!("credit code {}", code.as_str()),
         IdentityDocument::Passport { number, country } => {
-            format!("passport {} {}", String::from_utf8_lossy(country), number.reveal())
+            format!(
+                "passport {} {}",
+                String::from_utf8_lossy(country),
+                number.reveal()
+            )
         }
         IdentityDocument::Other { number, kind } => format!("{kind} {}", number.reveal()),
     }
@@ -126,15 +130,24 @@ impl fmt::Debug for PersonBody {
 impl PersonBody {
     /// Validates the person; returns a party with a derived ID, and the document's key.
     pub(crate) fn check(&self, today: Date) -> Result<(Party, String), Problem> {
-        [self.birth_date, self.valid_from].into_iter().try_for_each(|day| plausible_date(day).map(drop))?;
+        [self.birth_date, self.valid_from]
+            .into_iter()
+            .try_for_each(|day| plausible_date(day).map(drop))?;
         let document = self.document.check(today)?;
         let identity = identity_key(&document);
-        let held = KycDocument { document, valid_from: self.valid_from, valid_until: self.valid_until };
+        let held = KycDocument {
+            document,
+            valid_from: self.valid_from,
+            valid_until: self.valid_until,
+        };
         if !held.is_valid_on(today) {
             return Err(invalid("the document is not valid today"));
         }
         let name = Name::new(self.name.as_str()).map_err(invalid)?;
-        let kind = PartyKind::Person { born: self.birth_date, incapable: false };
+        let kind = PartyKind::Person {
+            born: self.birth_date,
+            incapable: false,
+        };
         let party = Party::new(derived_party_id(&identity)?, name, kind, held).map_err(invalid)?;
         Ok((party, identity))
     }
@@ -157,15 +170,28 @@ mod tests {
     #[test]
     fn identity_key_is_canonical() {
         let of = |number: &str| {
-            let body = DocumentBody::Resident { number: number.into() };
-            body.check(TODAY).map(|document| identity_key(&document)).map_err(|problem| problem.code)
+            let body = DocumentBody::Resident {
+                number: number.into(),
+            };
+            body.check(TODAY)
+                .map(|document| identity_key(&document))
+                .map_err(|problem| problem.code)
         };
         assert_eq!(of("11010519491231002x"), of("11010519491231002X"));
-        assert_eq!(of("110105194912310021"), Err(Code::RequestInvalid.to_string()));
-        let passport =
-            |country: &str| DocumentBody::Passport { number: "E12345678".into(), country: country.into() };
-        let [cn, de] = ["CN", "DE"].map(|country| identity_key(&passport(country).check(TODAY).unwrap()));
+        assert_eq!(
+            of("110105194912310021"),
+            Err(Code::RequestInvalid.to_string())
+        );
+        let passport = |country: &str| DocumentBody::Passport {
+            number: "E12345678".into(),
+            country: country.into(),
+        };
+        let [cn, de] =
+            ["CN", "DE"].map(|country| identity_key(&passport(country).check(TODAY).unwrap()));
         assert_ne!(cn, de);
-        assert_ne!(derived_party_id(&cn).unwrap(), derived_party_id(&de).unwrap());
+        assert_ne!(
+            derived_party_id(&cn).unwrap(),
+            derived_party_id(&de).unwrap()
+        );
     }
 }

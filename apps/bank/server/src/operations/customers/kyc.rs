@@ -57,13 +57,26 @@ impl TransactionBody for AddIdentityDocument<'_> {
     type Output = StoredResponse;
     async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
         let (record, today) = KycRecord::lock(tx, self.customer).await?;
-        let DocumentRequest { party, name, document, valid_from, valid_until } = self.request;
+        let DocumentRequest {
+            party,
+            name,
+            document,
+            valid_from,
+            valid_until,
+        } = self.request;
         plausible_date(*valid_from).map_err(Failure::Rejected)?;
         let document = document.check(today).map_err(Failure::Rejected)?;
         let identity = identity_key(&document);
-        let held = KycDocument { document, valid_from: *valid_from, valid_until: *valid_until };
+        let held = KycDocument {
+            document,
+            valid_from: *valid_from,
+            valid_until: *valid_until,
+        };
         let kind = match party {
-            KindBody::Person { birth_date, incapable } => PartyKind::Person {
+            KindBody::Person {
+                birth_date,
+                incapable,
+            } => PartyKind::Person {
                 born: plausible_date(*birth_date).map_err(Failure::Rejected)?,
                 incapable: *incapable,
             },
@@ -75,42 +88,75 @@ impl TransactionBody for AddIdentityDocument<'_> {
         if let Some((before, _)) = &record.party {
             let same = match (before.kind(), &kind) {
                 (PartyKind::Company, PartyKind::Company) => true,
-                (PartyKind::Person { born: before, .. }, PartyKind::Person { born: birth_date, .. }) => {
-                    before == birth_date
-                }
+                (
+                    PartyKind::Person { born: before, .. },
+                    PartyKind::Person {
+                        born: birth_date, ..
+                    },
+                ) => before == birth_date,
                 _ => false,
             };
             if !same {
-                return Err(kyc_rejection("the party type and date of birth cannot change"));
+                return Err(kyc_rejection(
+                    "the party type and date of birth cannot change",
+                ));
             }
-            before.clone().add_document(held.clone()).map_err(rejected)?;
+            before
+                .clone()
+                .add_document(held.clone())
+                .map_err(rejected)?;
         }
         let id = PartyId::new(self.customer).map_err(rejected)?;
         Party::new(id, checked, kind.clone(), held).map_err(rejected)?;
         let (birth_date, incapable) = match kind {
-            PartyKind::Person { born: birth_date, incapable } => (Some(birth_date), incapable),
+            PartyKind::Person {
+                born: birth_date,
+                incapable,
+            } => (Some(birth_date), incapable),
             PartyKind::Company => (None, false),
         };
-        let word = if birth_date.is_some() { "person" } else { "company" };
+        let word = if birth_date.is_some() {
+            "person"
+        } else {
+            "company"
+        };
         if record.party.is_none() {
             tx.query(LOCK_ACCOUNTS, &[&self.customer]).await?;
         }
-        tx.query(UPDATE_PARTY, &[&self.customer, &name, &word, &birth_date, &incapable]).await?;
+        tx.query(
+            UPDATE_PARTY,
+            &[&self.customer, &name, &word, &birth_date, &incapable],
+        )
+        .await?;
         let details = serde_json::to_value(&self.request.document).map_err(malformed)?;
-        tx.query(INSERT_DOCUMENT, &[&self.customer, &details, valid_from, valid_until]).await?;
+        tx.query(
+            INSERT_DOCUMENT,
+            &[&self.customer, &details, valid_from, valid_until],
+        )
+        .await?;
         if valid_until.is_none_or(|until| until >= today) {
             clear_expiry(tx, self.customer).await?;
         }
-        IdentityClaim::new(&identity, self.customer).make(tx, self.context).await?;
-        tx.query(INSERT_IDENTITY, &[&identity, &self.customer]).await?;
+        IdentityClaim::new(&identity, self.customer)
+            .make(tx, self.context)
+            .await?;
+        tx.query(INSERT_IDENTITY, &[&identity, &self.customer])
+            .await?;
         party_response(tx, self.customer, today).await
     }
 }
 
 /// Responds with the updated KYC record.
-async fn party_response(tx: &Transaction, customer: &str, today: Date) -> Result<StoredResponse, Failure> {
+async fn party_response(
+    tx: &Transaction,
+    customer: &str,
+    today: Date,
+) -> Result<StoredResponse, Failure> {
     let view = PartyView::of(&KycRecord::read(tx, customer, today).await?, today);
-    StoredResponse::json(StatusCode::CREATED, &view.ok_or_else(|| malformed("the KYC record is missing"))?)
+    StoredResponse::json(
+        StatusCode::CREATED,
+        &view.ok_or_else(|| malformed("the KYC record is missing"))?,
+    )
 }
 
 /// Adds a related party.
@@ -124,7 +170,14 @@ impl TransactionBody for AddRelation<'_> {
     async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
         let (record, today) = KycRecord::lock(tx, self.customer).await?;
         let (party, _) = record.require_party()?;
-        let RelationRequest { kind, share_bp, holder, holder_customer, from, until } = self.request;
+        let RelationRequest {
+            kind,
+            share_bp,
+            holder,
+            holder_customer,
+            from,
+            until,
+        } = self.request;
         plausible_date(*from).map_err(Failure::Rejected)?;
         let (mut person, identity) = holder.check(today).map_err(Failure::Rejected)?;
         let local = tx.query_opt(OWNER, &[&identity]).await?;
@@ -137,8 +190,8 @@ impl TransactionBody for AddRelation<'_> {
             }
             let id = PartyId::new(number).map_err(|error| Failure::Rejected(invalid(error)))?;
             let document = person.documents()[0].clone();
-            person =
-                Party::new(id, person.name().clone(), person.kind().clone(), document).map_err(malformed)?;
+            person = Party::new(id, person.name().clone(), person.kind().clone(), document)
+                .map_err(malformed)?;
         }
         let unknown = || Failure::Rejected(invalid("unknown relation kind"));
         let relation = Relation {
@@ -150,15 +203,28 @@ impl TransactionBody for AddRelation<'_> {
         };
         validate_relation(&relation, &person, party, &record.relations()).map_err(kyc_rejection)?;
         let share = match relation.kind {
-            RelationKind::BeneficialOwner { share_bp } => i16::try_from(share_bp).map_err(malformed)?,
+            RelationKind::BeneficialOwner { share_bp } => {
+                i16::try_from(share_bp).map_err(malformed)?
+            }
             _ => 0,
         };
-        let (name, details) =
-            (relation_kind_name(relation.kind), serde_json::to_value(holder).map_err(malformed)?);
+        let (name, details) = (
+            relation_kind_name(relation.kind),
+            serde_json::to_value(holder).map_err(malformed)?,
+        );
         let holder = relation.holder.as_str();
         tx.query(
             INSERT_RELATION,
-            &[&self.customer, &name, &share, &holder, &details, from, until, holder_customer],
+            &[
+                &self.customer,
+                &name,
+                &share,
+                &holder,
+                &details,
+                from,
+                until,
+                holder_customer,
+            ],
         )
         .await?;
         party_response(tx, self.customer, today).await
@@ -177,8 +243,14 @@ impl TransactionBody for EndRelation<'_> {
     async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
         let (_, today) = KycRecord::lock(tx, self.customer).await?;
         plausible_date(self.until).map_err(Failure::Rejected)?;
-        if tx.query_opt(END, &[&self.customer, &self.relation, &self.until]).await?.is_none() {
-            return Err(kyc_rejection("the relation does not exist or cannot end on that day"));
+        if tx
+            .query_opt(END, &[&self.customer, &self.relation, &self.until])
+            .await?
+            .is_none()
+        {
+            return Err(kyc_rejection(
+                "the relation does not exist or cannot end on that day",
+            ));
         }
         party_response(tx, self.customer, today).await
     }
@@ -198,7 +270,10 @@ impl TransactionBody for ChangeCustomerState<'_> {
         let accounts = tx.query(LOCK_ACCOUNTS, &[&self.customer]).await?;
         let next = state.transition(self.step);
         let next = next.ok_or_else(|| {
-            kyc_rejection(format!("this transition is not allowed for a customer in state {}", state.name()))
+            kyc_rejection(format!(
+                "this transition is not allowed for a customer in state {}",
+                state.name()
+            ))
         })?;
         if next == PartyState::Active
             && let Some(missing) = record.missing_requirements(today).first()
@@ -208,10 +283,13 @@ impl TransactionBody for ChangeCustomerState<'_> {
         let is_open = |row: &Row| Ok::<_, Failure>(row.try_get::<_, &str>("state")? != "closed");
         for account in &accounts {
             if next == PartyState::Closed && is_open(account)? {
-                return Err(kyc_rejection("the customer has an open account: close it first"));
+                return Err(kyc_rejection(
+                    "the customer has an open account: close it first",
+                ));
             }
         }
-        tx.query(SET, &[&self.customer, &enum_to_text(&next)?]).await?;
+        tx.query(SET, &[&self.customer, &enum_to_text(&next)?])
+            .await?;
         tx.query(CLEAR_AUTO_SUSPENSION, &[&self.customer]).await?;
         party_response(tx, self.customer, today).await
     }
@@ -237,7 +315,11 @@ pub(crate) enum KindBody {
 /// Omits the date of birth, which is personal data.
 impl fmt::Debug for KindBody {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if matches!(self, Self::Company {}) { "company" } else { "person" })
+        f.write_str(if matches!(self, Self::Company {}) {
+            "company"
+        } else {
+            "person"
+        })
     }
 }
 
@@ -290,10 +372,20 @@ pub(crate) struct RelationRequest {
 /// Clears a KYC expiry. An automatically suspended customer is resumed if all other requirements are met.
 pub(crate) async fn clear_expiry(tx: &Transaction, customer: &str) -> Result<(), Failure> {
     let row = tx.query_opt(CLEAR_EXPIRY, &[&customer]).await?;
-    if !row.map(|row| row.try_get("suspended")).transpose()?.unwrap_or(false) {
+    if !row
+        .map(|row| row.try_get("suspended"))
+        .transpose()?
+        .unwrap_or(false)
+    {
         return Ok(());
     }
-    match (ChangeCustomerState { customer, step: PartyTransition::Resume }).run(tx).await {
+    match (ChangeCustomerState {
+        customer,
+        step: PartyTransition::Resume,
+    })
+    .run(tx)
+    .await
+    {
         Ok(_) | Err(Failure::Rejected(_)) => Ok(()),
         Err(failure) => Err(failure),
     }

@@ -17,7 +17,8 @@ use crate::common::rows::enum_from_text;
 
 /// Locks the customer, so additions are validated against a stable record.
 const LOCK: &str = "SELECT FROM customers WHERE customer = $1 FOR NO KEY UPDATE";
-const CUSTOMER: &str = "SELECT name, kind, birth_date, incapable, state FROM customers WHERE customer = $1";
+const CUSTOMER: &str =
+    "SELECT name, kind, birth_date, incapable, state FROM customers WHERE customer = $1";
 const DOCUMENTS: &str = "
     SELECT details, valid_from, valid_until FROM identity_documents WHERE customer = $1 ORDER BY document";
 const RELATIONS: &str = "
@@ -40,7 +41,11 @@ pub(super) struct KycRecord {
 }
 
 impl KycRecord {
-    pub(super) async fn read(tx: &Transaction, customer: &str, today: Date) -> Result<Self, Failure> {
+    pub(super) async fn read(
+        tx: &Transaction,
+        customer: &str,
+        today: Date,
+    ) -> Result<Self, Failure> {
         let [rows, documents, relations] = tx
             .batch(&[
                 BoundStatement::new(CUSTOMER, &[&customer]),
@@ -51,15 +56,27 @@ impl KycRecord {
         let row = rows.first().ok_or_else(|| customer_not_found(customer))?;
         let name: String = row.try_get("name")?;
         let party = match row.try_get::<_, Option<&str>>("state")? {
-            Some(state) => Some((party(customer, &name, row, &documents, today)?, enum_from_text(state)?)),
+            Some(state) => Some((
+                party(customer, &name, row, &documents, today)?,
+                enum_from_text(state)?,
+            )),
             None => None,
         };
-        let relations = relations.iter().map(|row| relation(customer, row)).collect::<Result<_, _>>()?;
-        Ok(Self { name, party, relations })
+        let relations = relations
+            .iter()
+            .map(|row| relation(customer, row))
+            .collect::<Result<_, _>>()?;
+        Ok(Self {
+            name,
+            party,
+            relations,
+        })
     }
 
     pub(super) async fn lock(tx: &Transaction, customer: &str) -> Result<(Self, Date), Failure> {
-        tx.query_opt(LOCK, &[&customer]).await?.ok_or_else(|| customer_not_found(customer))?;
+        tx.query_opt(LOCK, &[&customer])
+            .await?
+            .ok_or_else(|| customer_not_found(customer))?;
         let today = open_day(tx).await?;
         Ok((Self::read(tx, customer, today).await?, today))
     }
@@ -67,15 +84,22 @@ impl KycRecord {
     /// Fails for a customer registered by name only.
     pub(super) fn require_party(&self) -> Result<(&Party, PartyState), Failure> {
         let party = self.party.as_ref().map(|(party, state)| (party, *state));
-        party.ok_or_else(|| kyc_rejection("the customer has no KYC record; add an identity document first"))
+        party.ok_or_else(|| {
+            kyc_rejection("the customer has no KYC record; add an identity document first")
+        })
     }
 
     pub(super) fn relations(&self) -> Vec<Relation> {
-        self.relations.iter().map(|held| held.relation.clone()).collect()
+        self.relations
+            .iter()
+            .map(|held| held.relation.clone())
+            .collect()
     }
 
     pub(super) fn missing_requirements(&self, today: Date) -> Vec<KycGap> {
-        self.party.as_ref().map_or_else(Vec::new, |(party, _)| kyc_gaps(party, &self.relations(), today))
+        self.party.as_ref().map_or_else(Vec::new, |(party, _)| {
+            kyc_gaps(party, &self.relations(), today)
+        })
     }
 }
 
@@ -87,19 +111,38 @@ pub(super) fn malformed(error: impl std::fmt::Display) -> Failure {
     Failure::internal(format!("a stored party is malformed: {error}"))
 }
 
-fn party(customer: &str, name: &str, row: &Row, documents: &[Row], today: Date) -> Result<Party, Failure> {
+fn party(
+    customer: &str,
+    name: &str,
+    row: &Row,
+    documents: &[Row],
+    today: Date,
+) -> Result<Party, Failure> {
     let kind = match row.try_get::<_, Option<Date>>("birth_date")? {
-        Some(birth_date) => PartyKind::Person { born: birth_date, incapable: row.try_get("incapable")? },
+        Some(birth_date) => PartyKind::Person {
+            born: birth_date,
+            incapable: row.try_get("incapable")?,
+        },
         None => PartyKind::Company,
     };
     let mut details = documents.iter().map(|row| {
-        let body: DocumentBody = serde_json::from_value(row.try_get("details")?).map_err(malformed)?;
+        let body: DocumentBody =
+            serde_json::from_value(row.try_get("details")?).map_err(malformed)?;
         let document = body.check(today).map_err(malformed)?;
         let (valid_from, valid_until) = (row.try_get("valid_from")?, row.try_get("valid_until")?);
-        Ok::<_, Failure>(KycDocument { document, valid_from, valid_until })
+        Ok::<_, Failure>(KycDocument {
+            document,
+            valid_from,
+            valid_until,
+        })
     });
-    let first = details.next().ok_or_else(|| malformed("it has no document"))??;
-    let (id, name) = (PartyId::new(customer).map_err(malformed)?, Name::new(name).map_err(malformed)?);
+    let first = details
+        .next()
+        .ok_or_else(|| malformed("it has no document"))??;
+    let (id, name) = (
+        PartyId::new(customer).map_err(malformed)?,
+        Name::new(name).map_err(malformed)?,
+    );
     let mut party = Party::new(id, name, kind, first).map_err(malformed)?;
     for document in details {
         party.add_document(document?).map_err(malformed)?;
@@ -109,7 +152,10 @@ fn party(customer: &str, name: &str, row: &Row, documents: &[Row], today: Date) 
 
 fn relation(customer: &str, row: &Row) -> Result<StoredRelation, Failure> {
     let share: i16 = row.try_get("share_bp")?;
-    let kind = parse_relation_kind(row.try_get("kind")?, u16::try_from(share).map_err(malformed)?);
+    let kind = parse_relation_kind(
+        row.try_get("kind")?,
+        u16::try_from(share).map_err(malformed)?,
+    );
     let relation = Relation {
         kind: kind.ok_or_else(|| malformed("an unknown relation"))?,
         holder: PartyId::new(row.try_get::<_, &str>("holder")?).map_err(malformed)?,
@@ -118,7 +164,11 @@ fn relation(customer: &str, row: &Row) -> Result<StoredRelation, Failure> {
         until: row.try_get("until_day")?,
     };
     let person = serde_json::from_value(row.try_get("person")?).map_err(malformed)?;
-    Ok(StoredRelation { number: row.try_get("relation")?, relation, person })
+    Ok(StoredRelation {
+        number: row.try_get("relation")?,
+        relation,
+        person,
+    })
 }
 
 pub(super) fn parse_relation_kind(name: &str, share_bp: u16) -> Option<RelationKind> {
@@ -200,7 +250,11 @@ impl PartyView {
     /// Returns `None` for a customer registered by name only.
     pub(super) fn of(record: &KycRecord, today: Date) -> Option<Self> {
         let (party, state) = record.party.as_ref()?;
-        let kind = if matches!(party.kind(), PartyKind::Company) { "company" } else { "person" };
+        let kind = if matches!(party.kind(), PartyKind::Company) {
+            "company"
+        } else {
+            "person"
+        };
         Some(Self {
             kind: kind.into(),
             state: *state,
@@ -217,7 +271,10 @@ impl PartyView {
     /// Reads the record of an existing customer.
     pub(crate) async fn read(tx: &Transaction, customer: &str) -> Result<Option<Self>, Failure> {
         let today = tx.query_one(DAY, &[]).await?.try_get("day")?;
-        Ok(Self::of(&KycRecord::read(tx, customer, today).await?, today))
+        Ok(Self::of(
+            &KycRecord::read(tx, customer, today).await?,
+            today,
+        ))
     }
 }
 
@@ -236,7 +293,9 @@ impl RelationView {
     fn of(stored: &StoredRelation) -> Self {
         let relation = &stored.relation;
         let share_bp = match relation.kind {
-            dujiang_bank_domain::parties::RelationKind::BeneficialOwner { share_bp } => Some(share_bp),
+            dujiang_bank_domain::parties::RelationKind::BeneficialOwner { share_bp } => {
+                Some(share_bp)
+            }
             _ => None,
         };
         Self {

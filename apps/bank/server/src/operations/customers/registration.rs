@@ -34,17 +34,25 @@ impl TransactionBody for PutCustomer<'_> {
         if let Some(member) = self.member {
             members::require(tx, member).await?;
         }
-        let rows = tx.query(PUT, &[&self.customer, &self.name, &self.member]).await?;
+        let rows = tx
+            .query(PUT, &[&self.customer, &self.name, &self.member])
+            .await?;
         let Some(row) = rows.first() else {
-            let detail =
-                "renaming a customer with a KYC record requires an identity document with the new name";
+            let detail = "renaming a customer with a KYC record requires an identity document with the new name";
             return Err(Failure::rejected(Code::Rejected, detail));
         };
         let created: bool = row.try_get(0)?;
-        let status = if created { StatusCode::CREATED } else { StatusCode::OK };
+        let status = if created {
+            StatusCode::CREATED
+        } else {
+            StatusCode::OK
+        };
         StoredResponse::json(
             status,
-            &Customer { customer: self.customer.to_owned(), name: self.name.to_owned() },
+            &Customer {
+                customer: self.customer.to_owned(),
+                name: self.name.to_owned(),
+            },
         )
     }
 }

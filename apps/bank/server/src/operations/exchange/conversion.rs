@@ -47,7 +47,10 @@ impl AppliedRates {
     pub(crate) async fn read(tx: &Transaction, posting: Uuid) -> Result<Self, Failure> {
         let row = tx.query_one(RATES_OF, &[&posting]).await?;
         let price = |column| rates::price(row.try_get(column)?);
-        Ok(Self { bought_at: price("bought_at")?, sold_at: price("sold_at")? })
+        Ok(Self {
+            bought_at: price("bought_at")?,
+            sold_at: price("sold_at")?,
+        })
     }
 }
 
@@ -82,58 +85,119 @@ impl TransactionBody for ExchangeCurrency<'_> {
         let (mut accounts, mut writer) = LockedAccounts::lock(tx, &[self.from, self.to], 4).await?;
         accounts.get(self.to).map_err(Failure::Rejected)?;
         let account = accounts.get(self.from).map_err(Failure::Rejected)?;
-        account.require_currency(self.amount.currency).map_err(Failure::Rejected)?;
+        account
+            .require_currency(self.amount.currency)
+            .map_err(Failure::Rejected)?;
         read_conditions(tx, &mut accounts, &mut writer, 0).await?;
         let (from, to) = (self.from.to_string(), self.to.to_string());
-        let different_holders =
-            || Failure::rejected(Code::Rejected, "both accounts must belong to the same customer");
-        let row = tx.query_opt(ACCOUNTS, &[&from, &to]).await?.ok_or_else(different_holders)?;
+        let different_holders = || {
+            Failure::rejected(
+                Code::Rejected,
+                "both accounts must belong to the same customer",
+            )
+        };
+        let row = tx
+            .query_opt(ACCOUNTS, &[&from, &to])
+            .await?
+            .ok_or_else(different_holders)?;
         let (rates, received) = self.price(tx, currency_of(&row)?).await?;
 
-        let debit = accounts.get(self.from).and_then(|account| account.debit(self.amount.minor));
+        let debit = accounts
+            .get(self.from)
+            .and_then(|account| account.debit(self.amount.minor));
         let debit = debit.map_err(Failure::Rejected)?;
-        let credit = accounts.get(self.to).and_then(|account| account.credit(received.minor));
+        let credit = accounts
+            .get(self.to)
+            .and_then(|account| account.credit(received.minor));
         let credit = credit.map_err(Failure::Rejected)?;
         let place = booking_entity(row.try_get("member")?, row.try_get("branch")?)?;
         let code = accounting_rules()?.chart.for_purpose(Purpose::Exchange);
-        let position = |side, amount| gl_leg(&Entry { entity: place.clone(), code, side, amount });
-        let (bought, sold) = (position(Side::Credit, self.amount), position(Side::Debit, received));
+        let position = |side, amount| {
+            gl_leg(&Entry {
+                entity: place.clone(),
+                code,
+                side,
+                amount,
+            })
+        };
+        let (bought, sold) = (
+            position(Side::Credit, self.amount),
+            position(Side::Debit, received),
+        );
 
-        let draft = NewPosting::new(Uuid::now_v7(), PostingKind::Exchange, &from, self.amount, self.text);
+        let draft = NewPosting::new(
+            Uuid::now_v7(),
+            PostingKind::Exchange,
+            &from,
+            self.amount,
+            self.text,
+        );
         let receipt = Receipt::of(&draft);
         let (key, to_account) = (Some(self.key.to_owned()), Some(to));
         writer
-            .post(tx, vec![NewPosting { key, to_account, legs: vec![debit, bought, sold, credit], ..draft }])
+            .post(
+                tx,
+                vec![NewPosting {
+                    key,
+                    to_account,
+                    legs: vec![debit, bought, sold, credit],
+                    ..draft
+                }],
+            )
             .await?;
         let text = |price: Option<Price>| price.map(|price| price.to_string());
-        tx.query(INSERT, &[&receipt.posting, &text(rates.bought_at), &text(rates.sold_at)]).await?;
+        tx.query(
+            INSERT,
+            &[
+                &receipt.posting,
+                &text(rates.bought_at),
+                &text(rates.sold_at),
+            ],
+        )
+        .await?;
         if let Some(usage) = UsageRows::of(&accounts).upsert() {
             tx.write_all(&[usage]).await?;
         }
         StoredResponse::json(
             StatusCode::CREATED,
-            &ExchangeReceipt { receipt, given: self.amount, received, rates },
+            &ExchangeReceipt {
+                receipt,
+                given: self.amount,
+                received,
+                rates,
+            },
         )
     }
 }
 
 impl ExchangeCurrency<'_> {
     /// The current rates and the resulting proceeds.
-    async fn price(&self, tx: &Transaction, to: Currency) -> Result<(AppliedRates, Money), Failure> {
+    async fn price(
+        &self,
+        tx: &Transaction,
+        to: Currency,
+    ) -> Result<(AppliedRates, Money), Failure> {
         let from = self.amount.currency;
         if from == to {
             let detail = format!("both accounts are in {to}; use a transfer");
             return Err(Failure::rejected(Code::Rejected, detail));
         }
-        let (bought_at, sold_at) = (rates::current(tx, from).await?, rates::current(tx, to).await?);
+        let (bought_at, sold_at) = (
+            rates::current(tx, from).await?,
+            rates::current(tx, to).await?,
+        );
         let rates = AppliedRates {
             bought_at: bought_at.map(|rate| rate.buying),
             sold_at: sold_at.map(|rate| rate.selling),
         };
         let received = convert(self.amount, rates.bought_at, to, rates.sold_at);
         let received = received.filter(|received| (1..=AMOUNT_MINOR_MAX).contains(&received.minor));
-        let detail = format!("{} converts to zero or exceeds the maximum in {to}", self.amount);
-        let received = received.ok_or_else(|| Failure::rejected(BankCode::AmountInvalid, detail))?;
+        let detail = format!(
+            "{} converts to zero or exceeds the maximum in {to}",
+            self.amount
+        );
+        let received =
+            received.ok_or_else(|| Failure::rejected(BankCode::AmountInvalid, detail))?;
         Ok((rates, received))
     }
 }

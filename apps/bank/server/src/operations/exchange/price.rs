@@ -19,7 +19,9 @@ pub(crate) struct Price(u64);
 
 /// A malformed or out-of-range price.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a price is in yuan, above 0 and below {PRICE_MAX}, with at most {DECIMALS} decimals, as 7.1234")]
+#[error(
+    "a price is in yuan, above 0 and below {PRICE_MAX}, with at most {DECIMALS} decimals, as 7.1234"
+)]
 pub(crate) struct PriceError;
 
 impl Price {
@@ -30,12 +32,19 @@ impl FromStr for Price {
     type Err = PriceError;
     fn from_str(text: &str) -> Result<Self, PriceError> {
         let (whole, decimals) = text.split_once('.').unwrap_or((text, "0"));
-        let digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
+        let digits =
+            |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
         if !digits(whole) || !digits(decimals) || whole.len() > 6 || decimals.len() > DECIMALS {
             return Err(PriceError);
         }
-        let parts = format!("{whole}{decimals:0<DECIMALS$}").parse().map_err(|_| PriceError)?;
-        if parts == 0 { Err(PriceError) } else { Ok(Self(parts)) }
+        let parts = format!("{whole}{decimals:0<DECIMALS$}")
+            .parse()
+            .map_err(|_| PriceError)?;
+        if parts == 0 {
+            Err(PriceError)
+        } else {
+            Ok(Self(parts))
+        }
     }
 }
 
@@ -71,8 +80,13 @@ pub(crate) fn convert(
     sold_at: Option<Price>,
 ) -> Option<Money> {
     let units = |currency: Currency| 10_u128.pow(currency.decimals().into());
-    let (Price(bought), Price(sold)) = (bought_at.unwrap_or(Price::YUAN), sold_at.unwrap_or(Price::YUAN));
-    let worth = u128::try_from(given.minor).ok()?.checked_mul(u128::from(bought) * units(to))?;
+    let (Price(bought), Price(sold)) = (
+        bought_at.unwrap_or(Price::YUAN),
+        sold_at.unwrap_or(Price::YUAN),
+    );
+    let worth = u128::try_from(given.minor)
+        .ok()?
+        .checked_mul(u128::from(bought) * units(to))?;
     let minor = worth / (u128::from(sold) * units(given.currency));
     Some(Money::new(i64::try_from(minor).ok()?, to))
 }
@@ -95,7 +109,20 @@ mod tests {
         ] {
             assert_eq!(price(text).unwrap().to_string(), expected);
         }
-        for bad in ["", "0", "0.0", "-1", "+1", "7.", ".5", "7,1", "1e3", "1000000", "0.000000001", "٣"] {
+        for bad in [
+            "",
+            "0",
+            "0.0",
+            "-1",
+            "+1",
+            "7.",
+            ".5",
+            "7,1",
+            "1e3",
+            "1000000",
+            "0.000000001",
+            "٣",
+        ] {
             assert_eq!(price(bad), None, "{bad}");
         }
         assert!(price("7.1") < price("7.12"));
@@ -112,8 +139,22 @@ mod tests {
             (4_999, "CNY", None, "JPY", Some("0.05"), Some(999)),    // 999.8
             (1_000, "KWD", Some("23"), "CNY", None, Some(2_300)),    // a dinar has three
             (7, "CNY", None, "USD", Some("7.13"), Some(0)),
-            (1_000_000_000_000_000, "USD", Some("999999.99999999"), "KWD", Some("0.00000001"), None),
-            (i64::MAX, "JPY", Some("999999.99999999"), "KWD", Some("999999.99999999"), None),
+            (
+                1_000_000_000_000_000,
+                "USD",
+                Some("999999.99999999"),
+                "KWD",
+                Some("0.00000001"),
+                None,
+            ),
+            (
+                i64::MAX,
+                "JPY",
+                Some("999999.99999999"),
+                "KWD",
+                Some("999999.99999999"),
+                None,
+            ),
             (-1, "USD", Some("7.1"), "CNY", None, None),
         ];
         for (minor, from, bought, to, sold, received) in cases {

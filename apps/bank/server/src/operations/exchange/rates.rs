@@ -80,30 +80,54 @@ pub(crate) fn price(text: Option<&str>) -> Result<Option<Price>, Failure> {
 impl ExchangeRate {
     fn from_row(row: &Row) -> Result<Self, Failure> {
         let price = |column| {
-            price(row.try_get(column)?)?.ok_or_else(|| Failure::internal("a rate of exchange has no price"))
+            price(row.try_get(column)?)?
+                .ok_or_else(|| Failure::internal("a rate of exchange has no price"))
         };
-        Ok(Self { from: row.try_get("since")?, buying: price("buying")?, selling: price("selling")? })
+        Ok(Self {
+            from: row.try_get("since")?,
+            buying: price("buying")?,
+            selling: price("selling")?,
+        })
     }
 }
 
 /// The rate in force; none for yuan.
-pub(crate) async fn current(tx: &Transaction, currency: Currency) -> Result<Option<ExchangeRate>, Failure> {
+pub(crate) async fn current(
+    tx: &Transaction,
+    currency: Currency,
+) -> Result<Option<ExchangeRate>, Failure> {
     if currency == Currency::CNY {
         return Ok(None);
     }
     let row = tx.query_opt(NOW, &[&currency.code()]).await?;
-    let missing = || Failure::rejected(BankCode::RateUnknown, format!("no rate of {currency} is in force"));
+    let missing = || {
+        Failure::rejected(
+            BankCode::RateUnknown,
+            format!("no rate of {currency} is in force"),
+        )
+    };
     ExchangeRate::from_row(&row.ok_or_else(missing)?).map(Some)
 }
 
 /// The latest rates of a currency, including future ones, newest first.
-pub(crate) async fn list(tx: &Transaction, currency: Currency) -> Result<Vec<ExchangeRate>, Failure> {
-    tx.query(LIST, &[&currency.code(), &LIST_MAX]).await?.iter().map(ExchangeRate::from_row).collect()
+pub(crate) async fn list(
+    tx: &Transaction,
+    currency: Currency,
+) -> Result<Vec<ExchangeRate>, Failure> {
+    tx.query(LIST, &[&currency.code(), &LIST_MAX])
+        .await?
+        .iter()
+        .map(ExchangeRate::from_row)
+        .collect()
 }
 
 /// Parses a lowercase foreign currency code from the path.
 pub(crate) fn currency(name: &str) -> Result<Currency, Failure> {
-    let known = name.to_ascii_uppercase().parse().ok().filter(|currency| *currency != Currency::CNY);
+    let known = name
+        .to_ascii_uppercase()
+        .parse()
+        .ok()
+        .filter(|currency| *currency != Currency::CNY);
     let named = known.filter(|_| name.bytes().all(|byte| byte.is_ascii_lowercase()));
     let detail = "the name must be a lowercase currency code other than cny, such as usd";
     named.ok_or_else(|| Failure::rejected(BankCode::CurrencyUnknown, detail))
@@ -119,7 +143,14 @@ pub(crate) struct AnnounceExchangeRate<'a> {
 impl TransactionBody for AnnounceExchangeRate<'_> {
     type Output = StoredResponse;
     async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
-        let (currency, ExchangeRateRequest { from, buying, selling }) = (currency(self.name)?, self.request);
+        let (
+            currency,
+            ExchangeRateRequest {
+                from,
+                buying,
+                selling,
+            },
+        ) = (currency(self.name)?, self.request);
         if buying > selling {
             let detail = "the selling rate must not be below the buying rate";
             return Err(Failure::rejected(BankCode::AmountInvalid, detail));
@@ -128,18 +159,27 @@ impl TransactionBody for AnnounceExchangeRate<'_> {
         let from = from.map(|from| from.max(Timestamp::UNIX_EPOCH));
         tx.query(LOCK, &[]).await?;
         let row = tx.query_opt(BEGINS, &[&from, &currency.code()]).await?;
-        let detail = "from must not be in the past or equal to the time of another rate of the currency";
+        let detail =
+            "from must not be in the past or equal to the time of another rate of the currency";
         let row = row.ok_or_else(|| Failure::rejected(BankCode::RateUnknown, detail))?;
-        let rate = ExchangeRate { from: row.try_get("since")?, buying: *buying, selling: *selling };
+        let rate = ExchangeRate {
+            from: row.try_get("since")?,
+            buying: *buying,
+            selling: *selling,
+        };
         add(tx, currency, rate).await?;
-        self.peers.broadcast(tx, EXCHANGE_RATE_MESSAGE, &RateMessage { currency, rate }).await?;
+        self.peers
+            .broadcast(tx, EXCHANGE_RATE_MESSAGE, &RateMessage { currency, rate })
+            .await?;
         StoredResponse::json(StatusCode::CREATED, &rate)
     }
 }
 
 async fn add(tx: &Transaction, currency: Currency, rate: ExchangeRate) -> Result<(), Failure> {
     let (buying, selling) = (rate.buying.to_string(), rate.selling.to_string());
-    tx.query(ADD, &[&currency.code(), &rate.from, &buying, &selling]).await.map(drop)
+    tx.query(ADD, &[&currency.code(), &rate.from, &buying, &selling])
+        .await
+        .map(drop)
 }
 
 /// Applies a rate from another unit. Arrival order is irrelevant.

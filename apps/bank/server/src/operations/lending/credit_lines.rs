@@ -47,10 +47,18 @@ impl TransactionBody for OpenCreditLine {
         let day = open_day(tx).await?;
         let catalog = Catalog::read(tx).await?;
         let (version, product) = origin.offered(&catalog, &self.product, day)?;
-        let ProductKind::RevolvingCredit { interest, credit_max_minor, minimum_payment, penalty, order } =
-            &product.kind
+        let ProductKind::RevolvingCredit {
+            interest,
+            credit_max_minor,
+            minimum_payment,
+            penalty,
+            order,
+        } = &product.kind
         else {
-            return Err(not_offered(format!("{} is not a revolving credit product", self.product)));
+            return Err(not_offered(format!(
+                "{} is not a revolving credit product",
+                self.product
+            )));
         };
         if product.currency != origin.currency || self.limit.minor > *credit_max_minor {
             return Err(not_offered(format!(
@@ -59,12 +67,18 @@ impl TransactionBody for OpenCreditLine {
         }
         // Penalty interest derives from the day's rate, so there must be exactly one.
         let RateRule::Single(source) = &interest.rate else {
-            return Err(not_offered("tiered rates are not supported for credit lines"));
+            return Err(not_offered(
+                "tiered rates are not supported for credit lines",
+            ));
         };
         if interest.fixing != Fixing::EachDay || interest.settlement == Settlement::AtEnd {
-            return Err(not_offered("a credit line requires daily rate fixing and periodic billing"));
+            return Err(not_offered(
+                "a credit line requires daily rate fixing and periodic billing",
+            ));
         }
-        let rate = source.on(day, &catalog.rates).map_err(|error| not_offered(error.to_string()))?;
+        let rate = source
+            .on(day, &catalog.rates)
+            .map_err(|error| not_offered(error.to_string()))?;
         let agreement = LoanAgreement {
             terms: LoanTerms {
                 method: Method::Bullet,
@@ -77,12 +91,28 @@ impl TransactionBody for OpenCreditLine {
             business_days: None,
             penalty: *penalty,
             order: order.clone(),
-            credit: Some(CreditTerms { interest: interest.clone(), minimum_payment: *minimum_payment }),
+            credit: Some(CreditTerms {
+                interest: interest.clone(),
+                minimum_payment: *minimum_payment,
+            }),
         };
-        let account = origin.open(tx, &self.product, version, -self.limit.minor).await?;
+        let account = origin
+            .open(tx, &self.product, version, -self.limit.minor)
+            .await?;
         let state = LoanState::credit_line(day, self.limit.currency);
-        insert_loan(tx, account, self.origin, self.limit.minor, &agreement, &state).await?;
-        let opened = CreditOpened { account: account.to_string(), limit: self.limit };
+        insert_loan(
+            tx,
+            account,
+            self.origin,
+            self.limit.minor,
+            &agreement,
+            &state,
+        )
+        .await?;
+        let opened = CreditOpened {
+            account: account.to_string(),
+            limit: self.limit,
+        };
         StoredResponse::json(StatusCode::CREATED, &opened)
     }
 }
@@ -111,8 +141,15 @@ impl TransactionBody for DrawCredit {
         state
             .draw(credit.day, self.amount.minor)
             .map_err(|why| Failure::rejected(Code::Rejected, why.to_string()))?;
-        let drawn = state.outstanding_minor().map_err(|error| internal_error(&error))?;
-        let out = Disbursement { loan: self.account, product: credit.product(), into, amount: self.amount };
+        let drawn = state
+            .outstanding_minor()
+            .map_err(|error| internal_error(&error))?;
+        let out = Disbursement {
+            loan: self.account,
+            product: credit.product(),
+            into,
+            amount: self.amount,
+        };
         let posting = out.post(tx, &origin).await?;
         credit.save(tx, state).await?;
         let drawn = Money::new(drawn, self.amount.currency);

@@ -74,15 +74,34 @@ impl TransactionBody for DisburseLoan {
         let agreement = self.agreement(terms, &catalog, day)?;
         let rows = schedule(&agreement.terms, self.amount, day, None)
             .map_err(|error| not_offered(error.to_string()))?;
-        let loan = deposit.open(tx, &self.product, version, -self.amount.minor).await?;
-        let out = Disbursement { loan, product: &self.product, into: self.deposit, amount: self.amount };
+        let loan = deposit
+            .open(tx, &self.product, version, -self.amount.minor)
+            .await?;
+        let out = Disbursement {
+            loan,
+            product: &self.product,
+            into: self.deposit,
+            amount: self.amount,
+        };
         let posting = out.post(tx, &deposit).await?;
         let mut state = LoanState::term_loan(day, &rows);
         state
             .adjust_due_dates(&agreement, catalog.tables.holidays(day)?)
             .map_err(|error| internal_error(&error))?;
-        insert_loan(tx, loan, self.deposit, self.amount.minor, &agreement, &state).await?;
-        let drawn = LoanDisbursed { account: loan.to_string(), posting, instalments: rows.len() };
+        insert_loan(
+            tx,
+            loan,
+            self.deposit,
+            self.amount.minor,
+            &agreement,
+            &state,
+        )
+        .await?;
+        let drawn = LoanDisbursed {
+            account: loan.to_string(),
+            posting,
+            instalments: rows.len(),
+        };
         StoredResponse::json(StatusCode::CREATED, &drawn)
     }
 }
@@ -93,19 +112,33 @@ fn not_offered(detail: impl Into<String>) -> Failure {
 
 impl DisburseLoan {
     /// Builds the agreement from the product's terms, the request and today's rate.
-    fn agreement(&self, terms: &TermLoan, catalog: &Catalog, day: Date) -> Result<LoanAgreement, Failure> {
+    fn agreement(
+        &self,
+        terms: &TermLoan,
+        catalog: &Catalog,
+        day: Date,
+    ) -> Result<LoanAgreement, Failure> {
         let periods = self.months / terms.every_months.max(1);
         let is_valid = terms.methods.contains(&self.method)
             && (terms.months_min..=terms.months_max).contains(&self.months)
             && periods * terms.every_months == self.months
             && (terms.principal_min_minor..=terms.principal_max_minor).contains(&self.amount.minor);
         if !is_valid {
-            return Err(not_offered("the method, term or amount is outside the product's terms"));
+            return Err(not_offered(
+                "the method, term or amount is outside the product's terms",
+            ));
         }
-        let rate = terms.rate.on(day, &catalog.rates).map_err(|error| not_offered(error.to_string()))?;
+        let rate = terms
+            .rate
+            .on(day, &catalog.rates)
+            .map_err(|error| not_offered(error.to_string()))?;
         // Lending rates are floored at zero.
         let rate = rate.max(Rate::ZERO);
-        let floating = |repricing| FloatingRate { rate: terms.rate.clone(), repricing, drawn: day };
+        let floating = |repricing| FloatingRate {
+            rate: terms.rate.clone(),
+            repricing,
+            drawn: day,
+        };
         let terms_of_loan = LoanTerms {
             method: self.method,
             rate,
@@ -134,27 +167,57 @@ pub(crate) struct Disbursement<'a> {
 
 impl Disbursement<'_> {
     /// Debits the loan account, up to its limit, and credits the current account.
-    pub(crate) async fn post(&self, tx: &Transaction, origin: &ParentAccount) -> Result<Uuid, Failure> {
+    pub(crate) async fn post(
+        &self,
+        tx: &Transaction,
+        origin: &ParentAccount,
+    ) -> Result<Uuid, Failure> {
         let at = booking_entity(&origin.member, &origin.branch)?;
         let (own, other) = (product_class(self.product), product_class(&origin.product));
-        let sides =
-            accounting_rules()?.mapping.entries(Event::LoanDisbursed, &at, &own, Some(&other), self.amount);
+        let sides = accounting_rules()?.mapping.entries(
+            Event::LoanDisbursed,
+            &at,
+            &own,
+            Some(&other),
+            self.amount,
+        );
         let [debit, credit] = sides.map_err(|error| internal_error(&error))?;
-        let (mut accounts, mut writer) = LockedAccounts::lock(tx, &[self.loan, self.into], 2).await?;
+        let (mut accounts, mut writer) =
+            LockedAccounts::lock(tx, &[self.loan, self.into], 2).await?;
         read_conditions(tx, &mut accounts, &mut writer, 0).await?;
         let minor = self.amount.minor;
-        let owed =
-            accounts.get(self.loan).and_then(|loan| loan.disburse(minor)).map_err(Failure::Rejected)?;
-        let into = accounts.get(self.into).and_then(|into| into.credit(minor)).map_err(Failure::Rejected)?;
+        let owed = accounts
+            .get(self.loan)
+            .and_then(|loan| loan.disburse(minor))
+            .map_err(Failure::Rejected)?;
+        let into = accounts
+            .get(self.into)
+            .and_then(|into| into.credit(minor))
+            .map_err(Failure::Rejected)?;
         let legs = vec![
-            Leg { gl: Some(entry_gl_key(&debit)), ..owed },
-            Leg { gl: Some(entry_gl_key(&credit)), ..into },
+            Leg {
+                gl: Some(entry_gl_key(&debit)),
+                ..owed
+            },
+            Leg {
+                gl: Some(entry_gl_key(&credit)),
+                ..into
+            },
         ];
         let (loan, text) = (self.loan.to_string(), format!("loan {}", self.loan));
         let posting = Uuid::now_v7();
         let head = NewPosting::new(posting, PostingKind::LoanDrawn, &loan, self.amount, &text);
         let to_account = Some(self.into.to_string());
-        writer.post(tx, vec![NewPosting { to_account, legs, ..head }]).await?;
+        writer
+            .post(
+                tx,
+                vec![NewPosting {
+                    to_account,
+                    legs,
+                    ..head
+                }],
+            )
+            .await?;
         Ok(posting)
     }
 }
@@ -170,8 +233,23 @@ pub(crate) async fn insert_loan(
 ) -> Result<(), Failure> {
     let (name, day) = (loan.to_string(), state.until);
     let document = serde_json::to_value(agreement).map_err(|error| internal_error(&error))?;
-    tx.query(INSERT_AGREEMENT, &[&name, &principal_minor, &document, &day, &repaid_from.to_string()]).await?;
-    tx.query(INSERT_STATE, &[&name, &day, &enum_to_text(&state.class)?]).await?;
+    tx.query(
+        INSERT_AGREEMENT,
+        &[
+            &name,
+            &principal_minor,
+            &document,
+            &day,
+            &repaid_from.to_string(),
+        ],
+    )
+    .await?;
+    tx.query(INSERT_STATE, &[&name, &day, &enum_to_text(&state.class)?])
+        .await?;
     write_credit(tx, &[(loan, state.clone())]).await?;
-    insert_instalments(tx, &state.dues.iter().map(|due| (loan, due)).collect::<Vec<_>>()).await
+    insert_instalments(
+        tx,
+        &state.dues.iter().map(|due| (loan, due)).collect::<Vec<_>>(),
+    )
+    .await
 }

@@ -60,7 +60,10 @@ fn check_currency(loan: &LockedLoan, amount: Money) -> Result<(), Failure> {
     if loan.row.currency == amount.currency {
         return Ok(());
     }
-    Err(Failure::rejected(BankCode::CurrencyMismatch, format!("the loan is in {}", loan.row.currency)))
+    Err(Failure::rejected(
+        BankCode::CurrencyMismatch,
+        format!("the loan is in {}", loan.row.currency),
+    ))
 }
 
 impl TransactionBody for RepayLoan {
@@ -77,17 +80,30 @@ impl TransactionBody for RepayLoan {
         let allocation = allocation.map_err(|why| rule_failure(&why))?;
         if allocation.unallocated_minor > 0 {
             let due = self.amount.minor - allocation.unallocated_minor;
-            return reject(format!("only {due} minor units are due; use an early repayment for more"));
+            return reject(format!(
+                "only {due} minor units are due; use an early repayment for more"
+            ));
         }
-        let remaining = state.amounts_due(loan.day).map_err(|error| rule_failure(&error.into()))?;
-        let remaining = remaining.iter().map(|owed| owed.minor).fold(0, i64::saturating_add);
+        let remaining = state
+            .amounts_due(loan.day)
+            .map_err(|error| rule_failure(&error.into()))?;
+        let remaining = remaining
+            .iter()
+            .map(|owed| owed.minor)
+            .fold(0, i64::saturating_add);
         loan.post_repayment(tx, state, &allocation.paid, 0).await?;
-        let part =
-            |owed: &AmountDue| RepaymentAllocation { kind: owed.kind, due: owed.due, minor: owed.minor };
+        let part = |owed: &AmountDue| RepaymentAllocation {
+            kind: owed.kind,
+            due: owed.due,
+            minor: owed.minor,
+        };
         let remaining = Money::new(remaining, self.amount.currency);
         StoredResponse::json(
             StatusCode::CREATED,
-            &RepaymentReceipt { paid: allocation.paid.iter().map(part).collect(), remaining },
+            &RepaymentReceipt {
+                paid: allocation.paid.iter().map(part).collect(),
+                remaining,
+            },
         )
     }
 }
@@ -115,24 +131,42 @@ impl TransactionBody for PrepayLoan {
     async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
         let catalog = Catalog::read(tx).await?;
         let loan = LockedLoan::lock(tx, self.loan).await?;
-        self.principal.map_or(Ok(()), |amount| check_currency(&loan, amount))?;
+        self.principal
+            .map_or(Ok(()), |amount| check_currency(&loan, amount))?;
         let Some((terms, drawn)) = loan.prepayment_terms(&catalog)? else {
             return reject("the product does not allow early repayment");
         };
         let mut state = loan.row.state.clone();
         let minor = self.principal.map(|amount| amount.minor);
         let repaid = state
-            .prepay(&loan.row.agreement, (&terms, drawn), loan.day, minor, &catalog.rates)
+            .prepay(
+                &loan.row.agreement,
+                (&terms, drawn),
+                loan.day,
+                minor,
+                &catalog.rates,
+            )
             .map_err(|why| rule_failure(&why))?;
         let holidays = catalog.tables.holidays(loan.day)?;
-        state.adjust_due_dates(&loan.row.agreement, holidays).map_err(|error| rule_failure(&error.into()))?;
-        let instalments = state.dues.iter().filter(|due| due.instalment.due > loan.day).count();
-        let paid = |kind, minor| AmountDue { due: loan.day, kind, minor };
+        state
+            .adjust_due_dates(&loan.row.agreement, holidays)
+            .map_err(|error| rule_failure(&error.into()))?;
+        let instalments = state
+            .dues
+            .iter()
+            .filter(|due| due.instalment.due > loan.day)
+            .count();
+        let paid = |kind, minor| AmountDue {
+            due: loan.day,
+            kind,
+            minor,
+        };
         let paid = [
             paid(DebtComponent::Interest, repaid.interest_minor),
             paid(DebtComponent::Principal, repaid.principal_minor),
         ];
-        loan.post_repayment(tx, state, &paid, repaid.fee_minor).await?;
+        loan.post_repayment(tx, state, &paid, repaid.fee_minor)
+            .await?;
         let money = |minor| Money::new(minor, loan.row.currency);
         let response = PrepaymentReceipt {
             principal: money(repaid.principal_minor),
@@ -160,6 +194,11 @@ impl TransactionBody for WriteOffLoan {
         if loan.row.state.class != RiskClass::Loss {
             return reject("only a loan classified as loss can be written off");
         }
-        StoredResponse::json(StatusCode::CREATED, &WrittenOff { principal: loan.write_off(tx).await? })
+        StoredResponse::json(
+            StatusCode::CREATED,
+            &WrittenOff {
+                principal: loan.write_off(tx).await?,
+            },
+        )
     }
 }

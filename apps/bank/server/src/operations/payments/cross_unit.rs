@@ -30,7 +30,10 @@ const REVERSE: &str = "UPDATE postings SET state = 'reversed', reason = $2 WHERE
 pub(crate) async fn receive(tx: &Transaction, message: &Message) -> Result<(), Failure> {
     // An unknown kind is retried, not rejected: an instance of a newer release may understand it.
     if message.kind != CREDIT_MESSAGE {
-        return Err(Failure::not_executed(Code::UnitUnavailable, format!("unknown kind {:?}", message.kind)));
+        return Err(Failure::not_executed(
+            Code::UnitUnavailable,
+            format!("unknown kind {:?}", message.kind),
+        ));
     }
     let credit: CreditMessage = serde_json::from_value(message.payload.clone())
         .map_err(|error| Failure::not_executed(Code::UnitUnavailable, error.to_string()))?;
@@ -54,19 +57,33 @@ fn arrival(
         Leg::internal(IN_TRANSIT, Money::new(-amount.minor, amount.currency)),
         account.credit(amount.minor)?,
     ];
-    let draft =
-        NewPosting::new(Uuid::now_v7(), PostingKind::TransferIn, &to.to_string(), amount, &credit.text);
+    let draft = NewPosting::new(
+        Uuid::now_v7(),
+        PostingKind::TransferIn,
+        &to.to_string(),
+        amount,
+        &credit.text,
+    );
     let details = PaymentDetails {
         debtor_account: Some(credit.from.clone()),
         creditor: None,
         ..credit.details.clone()
     };
-    Ok(NewPosting { peer: Some(id), details: Some(Box::new(details)), legs, ..draft })
+    Ok(NewPosting {
+        peer: Some(id),
+        details: Some(Box::new(details)),
+        legs,
+        ..draft
+    })
 }
 
 /// The account that a message credits, unless it is of another kind or names a legacy number.
 pub(crate) fn payee(message: &Message) -> Option<AccountNumber> {
-    message.to.parse().ok().filter(|_| message.kind == CREDIT_MESSAGE)
+    message
+        .to
+        .parse()
+        .ok()
+        .filter(|_| message.kind == CREDIT_MESSAGE)
 }
 
 /// In the payees' unit: credits many transfers with one lock statement and one write.
@@ -77,14 +94,21 @@ pub(crate) async fn receive_batch(
 ) -> Result<Vec<Option<MessageOutcome>>, Failure> {
     let parse = |message: &&Message| {
         let to = payee(message).filter(|to| unit.owns(to.slot()))?;
-        Some((message.id, to, CreditMessage::deserialize(&message.payload).ok()?))
+        Some((
+            message.id,
+            to,
+            CreditMessage::deserialize(&message.payload).ok()?,
+        ))
     };
     let credits: Vec<_> = messages.iter().map(parse).collect();
     let numbers: Vec<AccountNumber> = credits.iter().flatten().map(|(_, to, _)| *to).collect();
-    let (mut accounts, mut writer) = LockedAccounts::lock_any(tx, &numbers, 2 * numbers.len()).await?;
+    let (mut accounts, mut writer) =
+        LockedAccounts::lock_any(tx, &numbers, 2 * numbers.len()).await?;
     read_conditions(tx, &mut accounts, &mut writer, 0).await?;
-    let (fenced, mut postings) =
-        (accounts.fenced().collect::<HashSet<_>>(), Vec::with_capacity(numbers.len()));
+    let (fenced, mut postings) = (
+        accounts.fenced().collect::<HashSet<_>>(),
+        Vec::with_capacity(numbers.len()),
+    );
     let decide = |credit: Option<_>| {
         let (id, to, credit) = credit.filter(|(_, to, _)| !fenced.contains(to))?;
         Some(match arrival(&mut accounts, id, to, &credit) {
@@ -92,7 +116,10 @@ pub(crate) async fn receive_batch(
                 postings.push(posting);
                 MessageOutcome::Applied
             }
-            Err(problem) => MessageOutcome::Rejected { code: problem.code, detail: problem.detail },
+            Err(problem) => MessageOutcome::Rejected {
+                code: problem.code,
+                detail: problem.detail,
+            },
         })
     };
     let outcomes = credits.into_iter().map(decide).collect();
@@ -130,7 +157,9 @@ pub(crate) async fn settle(
         }
         MessageOutcome::Rejected { code, .. } => {
             returns::post_return(tx, message.id).await?;
-            tx.query(REVERSE, &[&message.id, &code.as_str()]).await.map(drop)
+            tx.query(REVERSE, &[&message.id, &code.as_str()])
+                .await
+                .map(drop)
         }
     }
 }
@@ -145,5 +174,14 @@ async fn post_legacy_arrival(tx: &Transaction, message: &Message) -> Result<(), 
         Leg::general(LEGACY_SETTLEMENT.to_owned(), amount),
     ];
     let (_, mut writer) = LockedAccounts::lock(tx, &[], 2).await?;
-    writer.post(tx, vec![NewPosting { peer: Some(message.id), legs, ..draft }]).await
+    writer
+        .post(
+            tx,
+            vec![NewPosting {
+                peer: Some(message.id),
+                legs,
+                ..draft
+            }],
+        )
+        .await
 }

@@ -3,7 +3,9 @@
 use std::collections::{BTreeSet, HashMap};
 
 use dujiang_bank_domain::AccountNumber;
-use dujiang_bank_domain::messages::{DateWindow, MessageError, MessageErrorCode, MessageErrors, Scope};
+use dujiang_bank_domain::messages::{
+    DateWindow, MessageError, MessageErrorCode, MessageErrors, Scope,
+};
 use dujiang_sdk::{BoundStatement, Code, Failure, Transaction, TransactionBody};
 use jiff::civil::Date;
 use tokio_postgres::Row;
@@ -52,7 +54,10 @@ impl FileDates {
             business_day: first,
             days_ahead_max: (last - first).get_days() + DateWindow::DAYS_AHEAD,
         };
-        Ok(Self { window, due_through: row.try_get("due_through")? })
+        Ok(Self {
+            window,
+            due_through: row.try_get("due_through")?,
+        })
     }
 }
 
@@ -70,8 +75,23 @@ impl TransactionBody for ScheduleFile<'_> {
     type Output = ();
     async fn run(&self, tx: &Transaction) -> Result<(), Failure> {
         let account = self.account.to_string();
-        tx.query(SCHEDULE, &[&account, &self.message_id, &self.content, &self.sender, &self.due]).await?;
-        if tx.query_one(SCHEDULED, &[&account]).await?.try_get::<_, i64>(0)? > SCHEDULED_MAX {
+        tx.query(
+            SCHEDULE,
+            &[
+                &account,
+                &self.message_id,
+                &self.content,
+                &self.sender,
+                &self.due,
+            ],
+        )
+        .await?;
+        if tx
+            .query_one(SCHEDULED, &[&account])
+            .await?
+            .try_get::<_, i64>(0)?
+            > SCHEDULED_MAX
+        {
             let detail = format!(
                 "an account has at most {SCHEDULED_MAX} files with future-dated transfers; send this one later"
             );
@@ -100,10 +120,15 @@ impl TransactionBody for RegisterFile<'_> {
         let accounts: Vec<String> = self.accounts.iter().map(ToString::to_string).collect();
         let calls = [
             BoundStatement::new(RECEIVE, &[&accounts, &self.message_id, &self.digest]),
-            BoundStatement::new(FIND, &[&accounts, &self.message_id, &self.earliest, &self.digest]),
+            BoundStatement::new(
+                FIND,
+                &[&accounts, &self.message_id, &self.earliest, &self.digest],
+            ),
         ];
         let [_, found] = tx.batch(&calls).await?;
-        let row = found.first().ok_or_else(|| Failure::internal("the registered payment file is missing"))?;
+        let row = found
+            .first()
+            .ok_or_else(|| Failure::internal("the registered payment file is missing"))?;
         if row.try_get::<_, &[u8]>("digest")? != self.digest {
             return Ok(Err(duplicate(
                 "another file was already processed under this MsgId, and resending it unchanged returns its outcomes",

@@ -6,8 +6,8 @@ use std::collections::{HashMap, HashSet};
 
 use dujiang_bank_domain::{AccountNumber, BankCode, Money};
 use dujiang_sdk::{
-    Batch, BatchPlan, BoundStatement, Code, Failure, FencedConnection, IdempotencyRecords, Reply, RequestKey,
-    StoredResponse, Unit, conflict_key,
+    Batch, BatchPlan, BoundStatement, Code, Failure, FencedConnection, IdempotencyRecords, Reply,
+    RequestKey, StoredResponse, Unit, conflict_key,
 };
 use http::StatusCode;
 use jiff::{SignedDuration, Timestamp};
@@ -51,9 +51,18 @@ pub(crate) struct HoldCommand {
 #[derive(Debug)]
 pub(crate) enum HoldAction {
     /// Reserves funds.
-    Place { amount: Money, seconds: i32, text: String },
+    Place {
+        amount: Money,
+        seconds: i32,
+        text: String,
+    },
     /// Pays `amount`, or else the whole hold, and releases the remainder.
-    Capture { hold: Uuid, to: AccountNumber, amount: Option<Money>, text: String },
+    Capture {
+        hold: Uuid,
+        to: AccountNumber,
+        amount: Option<Money>,
+        text: String,
+    },
     /// Releases the whole hold.
     Release { hold: Uuid },
 }
@@ -121,13 +130,19 @@ impl Batch for HoldEngine {
         connection: FencedConnection<'_>,
         requests: &[&Self::Request],
     ) -> Result<BatchPlan<Self>, Failure> {
-        let (unit, commands) = (connection.unit(), || requests.iter().map(|(_, command)| command));
+        let (unit, commands) = (connection.unit(), || {
+            requests.iter().map(|(_, command)| command)
+        });
         let holds: Vec<Uuid> = commands().filter_map(HoldCommand::hold).collect();
-        let numbers: Vec<String> =
-            commands().flat_map(|it| it.accounts(unit)).map(|number| number.to_string()).collect();
+        let numbers: Vec<String> = commands()
+            .flat_map(|it| it.accounts(unit))
+            .map(|number| number.to_string())
+            .collect();
         let keys: Vec<&str> = commands().map(|it| it.key.as_str()).collect();
-        let placing: Vec<String> =
-            commands().filter(|it| it.hold().is_none()).map(|it| it.account.to_string()).collect();
+        let placing: Vec<String> = commands()
+            .filter(|it| it.hold().is_none())
+            .map(|it| it.account.to_string())
+            .collect();
         let entries = i64::try_from(2 * holds.len()).unwrap_or(i64::MAX);
         let (lock_holds, lock_accounts) = if connection.wait_for_locks {
             (LOCK_HOLDS, LOCK_ACCOUNTS)
@@ -143,19 +158,30 @@ impl Batch for HoldEngine {
         ];
         let (tx, rows) = connection.begin(&calls).await?;
         let no_result = || Failure::internal("a statement returned no result");
-        let [holds, accounts, writer, context, recorded] = rows.as_slice() else { return Err(no_result()) };
-        let (mut accounts, mut writer) =
-            (LockedAccounts::from_rows(accounts)?, PostingWriter::from_rows(writer)?);
+        let [holds, accounts, writer, context, recorded] = rows.as_slice() else {
+            return Err(no_result());
+        };
+        let (mut accounts, mut writer) = (
+            LockedAccounts::from_rows(accounts)?,
+            PostingWriter::from_rows(writer)?,
+        );
         accounts.read_restrictions(&tx, writer.day()).await?;
         read_conditions(&tx, &mut accounts, &mut writer, holds.len()).await?;
         let mut uses = Vec::with_capacity(requests.len());
         for (principal, HoldCommand { account, .. }) in requests {
-            uses.push(AccountUse { principal, account: *account, owner: accounts.owner(*account) });
+            uses.push(AccountUse {
+                principal,
+                account: *account,
+                owner: accounts.owner(*account),
+            });
         }
         let mut denied = denials(&tx, Mode::Write, &uses).await?;
-        let (context, recorded) =
-            (context.first().ok_or_else(no_result)?, IdempotencyRecords::from_rows(recorded)?);
-        let (used_keys, fenced): (Vec<&str>, HashSet<_>) = (context.try_get(1)?, accounts.fenced().collect());
+        let (context, recorded) = (
+            context.first().ok_or_else(no_result)?,
+            IdempotencyRecords::from_rows(recorded)?,
+        );
+        let (used_keys, fenced): (Vec<&str>, HashSet<_>) =
+            (context.try_get(1)?, accounts.fenced().collect());
         let mut state = BatchState {
             unit,
             now: context.try_get(0)?,
@@ -163,7 +189,11 @@ impl Batch for HoldEngine {
                 .iter()
                 .map(|row| Hold::from_row(row).map(|hold| (hold.hold, hold)))
                 .collect::<Result<_, _>>()?,
-            open: placing.iter().cloned().zip(context.try_get::<_, Vec<i64>>(2)?).collect(),
+            open: placing
+                .iter()
+                .cloned()
+                .zip(context.try_get::<_, Vec<i64>>(2)?)
+                .collect(),
             have_conditions: accounts.have_conditions(),
             accounts,
             decisions: Decisions::default(),
@@ -173,34 +203,73 @@ impl Batch for HoldEngine {
         let mut responses = Vec::with_capacity(requests.len());
         for (index, command) in commands().enumerate() {
             let key = command.key.as_str();
-            let earlier =
-                recorded.iter().chain(state.decisions.records.iter()).find(|record| record.key == key);
+            let earlier = recorded
+                .iter()
+                .chain(state.decisions.records.iter())
+                .find(|record| record.key == key);
             let replay = earlier.map(|record| record.replay(&command.key));
             // Without waiting, a row that is locked cannot be told from one that does not exist.
             let is_busy = !connection.wait_for_locks && !state.has_rows_of(command);
-            responses.push(if is_busy || command.accounts(unit).any(|number| fenced.contains(&number)) {
-                Err(Failure::contended())
-            } else if let Some(denial) = denied.remove(&index) {
-                Err(Failure::Rejected(denial))
-            } else if let Some(replay) = replay {
-                replay
-            } else if used_keys.contains(&key) {
-                Err(Failure::Rejected(RequestKey::reused()))
-            } else {
-                Ok(state.execute(command)?)
-            });
+            responses.push(
+                if is_busy
+                    || command
+                        .accounts(unit)
+                        .any(|number| fenced.contains(&number))
+                {
+                    Err(Failure::contended())
+                } else if let Some(denial) = denied.remove(&index) {
+                    Err(Failure::Rejected(denial))
+                } else if let Some(replay) = replay {
+                    replay
+                } else if used_keys.contains(&key) {
+                    Err(Failure::Rejected(RequestKey::reused()))
+                } else {
+                    Ok(state.execute(command)?)
+                },
+            );
         }
-        let BatchState { accounts, decisions, placed, ended, .. } = state;
+        let BatchState {
+            accounts,
+            decisions,
+            placed,
+            ended,
+            ..
+        } = state;
         let ledger = Writes::new(&tx, decisions, &accounts, &mut writer)?;
-        Ok(BatchPlan { tx, responses, writes: HoldWrites { ledger, placed, ended } })
+        Ok(BatchPlan {
+            tx,
+            responses,
+            writes: HoldWrites {
+                ledger,
+                placed,
+                ended,
+            },
+        })
     }
 
-    fn statements(HoldWrites { ledger, placed, ended }: &HoldWrites) -> Vec<BoundStatement<'_>> {
+    fn statements(
+        HoldWrites {
+            ledger,
+            placed,
+            ended,
+        }: &HoldWrites,
+    ) -> Vec<BoundStatement<'_>> {
         let mut statements = ledger.statements();
         if !ended.holds.is_empty() {
-            statements.push(BoundStatement::new(END, &[&ended.holds, &ended.states, &ended.captures]));
+            statements.push(BoundStatement::new(
+                END,
+                &[&ended.holds, &ended.states, &ended.captures],
+            ));
         }
-        let PlacedRows { holds, accounts, amounts, currencies, texts, keys, expiries } = placed;
+        let PlacedRows {
+            holds,
+            accounts,
+            amounts,
+            currencies,
+            texts,
+            keys,
+            expiries,
+        } = placed;
         if !holds.is_empty() {
             statements.push(BoundStatement::new(
                 PLACE,
@@ -227,27 +296,50 @@ struct BatchState<'a> {
 
 impl BatchState<'_> {
     fn has_rows_of(&self, command: &HoldCommand) -> bool {
-        command.hold().is_none_or(|hold| self.holds.contains_key(&hold))
-            && command.accounts(self.unit).all(|number| self.accounts.owner(number).is_some())
+        command
+            .hold()
+            .is_none_or(|hold| self.holds.contains_key(&hold))
+            && command
+                .accounts(self.unit)
+                .all(|number| self.accounts.owner(number).is_some())
     }
 
     /// Executes a command whose key is unused, and records the outcome.
-    fn execute(&mut self, HoldCommand { key, account, action }: &HoldCommand) -> Result<Reply, Failure> {
+    fn execute(
+        &mut self,
+        HoldCommand {
+            key,
+            account,
+            action,
+        }: &HoldCommand,
+    ) -> Result<Reply, Failure> {
         let result = match action {
-            HoldAction::Place { amount, seconds, text } => self.place(key, *account, *amount, *seconds, text),
-            HoldAction::Capture { hold, to, amount, text } => self
+            HoldAction::Place {
+                amount,
+                seconds,
+                text,
+            } => self.place(key, *account, *amount, *seconds, text),
+            HoldAction::Capture {
+                hold,
+                to,
+                amount,
+                text,
+            } => self
                 .open_hold(*account, *hold)
                 .and_then(|hold| self.capture(key, *account, &hold, *to, *amount, text)),
-            HoldAction::Release { hold } => {
-                self.open_hold(*account, *hold).and_then(|hold| self.release(*account, hold))
-            }
+            HoldAction::Release { hold } => self
+                .open_hold(*account, *hold)
+                .and_then(|hold| self.release(*account, hold)),
         };
         let outcome = match result {
             Ok(response) => self.decisions.records.add(key, response),
             Err(Failure::Rejected(problem)) => self.decisions.records.reject(key, &problem)?,
             Err(failure) => return Err(failure),
         };
-        Ok(Reply { outcome, replayed: false })
+        Ok(Reply {
+            outcome,
+            replayed: false,
+        })
     }
 
     fn place(
@@ -259,9 +351,14 @@ impl BatchState<'_> {
         text: &str,
     ) -> Result<StoredResponse, Failure> {
         let account = self.accounts.get(number).map_err(Failure::Rejected)?;
-        account.require_currency(amount.currency).map_err(Failure::Rejected)?;
+        account
+            .require_currency(amount.currency)
+            .map_err(Failure::Rejected)?;
         // The holder authorizes the payment now, so debit limits apply now.
-        account.clone().debit(amount.minor).map_err(Failure::Rejected)?;
+        account
+            .clone()
+            .debit(amount.minor)
+            .map_err(Failure::Rejected)?;
         let open = self.open.entry(number.to_string()).or_default();
         if *open >= OPEN_MAX {
             return Err(Failure::rejected(
@@ -284,7 +381,10 @@ impl BatchState<'_> {
                 .map_err(|error| internal_error(&error))?,
             created_at: self.now,
         };
-        let (response, rows) = (StoredResponse::json(StatusCode::CREATED, &hold), &mut self.placed);
+        let (response, rows) = (
+            StoredResponse::json(StatusCode::CREATED, &hold),
+            &mut self.placed,
+        );
         rows.holds.push(hold.hold);
         rows.accounts.push(hold.account);
         rows.amounts.push(amount.minor);
@@ -309,8 +409,10 @@ impl BatchState<'_> {
             let detail = format!("{} minor units are held, not {}", held.minor, amount.minor);
             return Err(Failure::rejected(BankCode::AmountInvalid, detail));
         }
-        let (kind, text) =
-            (InstructionKind::transfer(self.unit, from, to), if text.is_empty() { &hold.text } else { text });
+        let (kind, text) = (
+            InstructionKind::transfer(self.unit, from, to),
+            if text.is_empty() { &hold.text } else { text },
+        );
         let instruction = PostingInstruction::new(key.as_str(), kind, amount, text);
         self.change_held(from, -held.minor)?;
         match self.decisions.execute(
@@ -323,27 +425,44 @@ impl BatchState<'_> {
                 self.end(hold.hold, HoldState::Captured, Some(receipt.posting));
                 StoredResponse::json(receipt.status(), &receipt)
             }
-            Err(problem) => self.change_held(from, held.minor).and(Err(Failure::Rejected(problem))),
+            Err(problem) => self
+                .change_held(from, held.minor)
+                .and(Err(Failure::Rejected(problem))),
         }
     }
 
     fn release(&mut self, account: AccountNumber, hold: Hold) -> Result<StoredResponse, Failure> {
         self.change_held(account, -hold.amount.minor)?;
         self.end(hold.hold, HoldState::Released, None);
-        StoredResponse::json(StatusCode::CREATED, &Hold { state: HoldState::Released, ..hold })
+        StoredResponse::json(
+            StatusCode::CREATED,
+            &Hold {
+                state: HoldState::Released,
+                ..hold
+            },
+        )
     }
 
     fn open_hold(&self, account: AccountNumber, id: Uuid) -> Result<Hold, Failure> {
-        let hold = self.holds.get(&id).filter(|hold| hold.account == account.to_string());
+        let hold = self
+            .holds
+            .get(&id)
+            .filter(|hold| hold.account == account.to_string());
         match hold.ok_or_else(|| Failure::Rejected(not_found(id)))? {
             hold if hold.state == HoldState::Open => Ok(hold.clone()),
-            ended => Err(Failure::rejected(BankCode::HoldEnded, format!("the hold is {}", ended.state))),
+            ended => Err(Failure::rejected(
+                BankCode::HoldEnded,
+                format!("the hold is {}", ended.state),
+            )),
         }
     }
 
     fn change_held(&mut self, number: AccountNumber, minor: i64) -> Result<(), Failure> {
         let account = self.accounts.get(number).map_err(Failure::Rejected)?;
-        let held = account.held_minor.checked_add(minor).filter(|held| *held >= 0);
+        let held = account
+            .held_minor
+            .checked_add(minor)
+            .filter(|held| *held >= 0);
         account.held_minor =
             held.ok_or_else(|| Failure::internal("an account's held total is out of range"))?;
         Ok(())

@@ -28,11 +28,18 @@ pub(super) const TRY_LOCK_HOLDS: &str =
     holds!("hold = ANY(ARRAY(SELECT unnest($1::uuid[]))) FOR NO KEY UPDATE SKIP LOCKED");
 
 pub(super) fn not_found(hold: Uuid) -> Problem {
-    Problem::new(BankCode::HoldNotFound, format!("the account has no hold {hold}"))
+    Problem::new(
+        BankCode::HoldNotFound,
+        format!("the account has no hold {hold}"),
+    )
 }
 
 /// Returns a hold, or `hold.not_found`.
-pub(crate) async fn read(tx: &Transaction, account: AccountNumber, hold: Uuid) -> Result<Hold, Failure> {
+pub(crate) async fn read(
+    tx: &Transaction,
+    account: AccountNumber,
+    hold: Uuid,
+) -> Result<Hold, Failure> {
     let row = tx.query_opt(FIND, &[&hold, &account.to_string()]).await?;
     Hold::from_row(&row.ok_or_else(|| Failure::Rejected(not_found(hold)))?)
 }
@@ -53,7 +60,10 @@ text_enum! {
 
 /// An authorization hold.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[expect(clippy::struct_field_names, reason = "the field names are part of the API")]
+#[expect(
+    clippy::struct_field_names,
+    reason = "the field names are part of the API"
+)]
 pub(crate) struct Hold {
     /// ID.
     pub(crate) hold: Uuid,

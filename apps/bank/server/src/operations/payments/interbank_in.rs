@@ -14,7 +14,9 @@ use uuid::Uuid;
 
 use super::reference_claims;
 use super::status::payment_status;
-use crate::clearing::iso20022::{BankIdentity, deterministic_id, domestic_number, message_header, narrative};
+use crate::clearing::iso20022::{
+    BankIdentity, deterministic_id, domestic_number, message_header, narrative,
+};
 use crate::clearing::payment_identity::{PaymentIdentity, Relation, content_digest};
 use crate::common::clock::now_in_china;
 use crate::common::errors::internal_error;
@@ -33,8 +35,7 @@ const CONCURRENT_CLAIMS_MAX: usize = 8;
 /// Serializes the deliveries of one content. The account's row cannot, because it may not exist.
 const LOCK_CONTENT: &str = "SELECT pg_advisory_xact_lock(1684826990, hashtext($1::uuid::text))";
 /// The earlier deliveries of the same content, an identical one first and then by age.
-const EARLIER: &str =
-    "SELECT identity, outcome FROM payment_outcomes WHERE content = $1 ORDER BY delivery <> $2, received_at";
+const EARLIER: &str = "SELECT identity, outcome FROM payment_outcomes WHERE content = $1 ORDER BY delivery <> $2, received_at";
 /// The update makes a replay's commit wait for the sync set.
 const RECORD: &str = "
     INSERT INTO payment_outcomes (content, delivery, account, identity, outcome) VALUES ($1, $2, $3, $4, $5)
@@ -58,8 +59,9 @@ pub(crate) async fn credit_all(
     message: &[u8],
     parsed: Result<Transfers, MessageErrors>,
 ) -> Result<Vec<u8>, Failure> {
-    let unwritable =
-        |faults: MessageErrors| Failure::internal(format!("cannot write the status report: {faults}"));
+    let unwritable = |faults: MessageErrors| {
+        Failure::internal(format!("cannot write the status report: {faults}"))
+    };
     let payments = match parsed {
         Ok(payments) => payments,
         Err(faults) => {
@@ -71,8 +73,12 @@ pub(crate) async fn credit_all(
     };
     let mut statuses = Vec::with_capacity(payments.transfers.len());
     for chunk in payments.transfers.chunks(CONCURRENT_CLAIMS_MAX) {
-        let claims =
-            join_all(chunk.iter().map(|transfer| Credit::claim(unit, bank, resolver, transfer))).await;
+        let claims = join_all(
+            chunk
+                .iter()
+                .map(|transfer| Credit::claim(unit, bank, resolver, transfer)),
+        )
+        .await;
         for claim in claims {
             let result = match claim {
                 Err(Failure::Rejected(problem)) => Err(problem),
@@ -83,8 +89,14 @@ pub(crate) async fn credit_all(
     }
 
     let mut statuses = statuses.into_iter();
-    let missing = || payment_status(Err(Failure::internal("a payment has no outcome").into_problem()));
-    let report = Report::to_bank(message_header(), &payments, |_| statuses.next().unwrap_or_else(missing));
+    let missing = || {
+        payment_status(Err(
+            Failure::internal("a payment has no outcome").into_problem()
+        ))
+    };
+    let report = Report::to_bank(message_header(), &payments, |_| {
+        statuses.next().unwrap_or_else(missing)
+    });
     report.write_pacs002().map_err(unwritable)
 }
 
@@ -116,7 +128,10 @@ impl<'a> Credit<'a> {
             ));
         };
         if bank.is(&transfer.creditor_agent) != Some(true) {
-            return Err(Failure::rejected(BankCode::CreditorBankInvalid, "CdtrAgt does not name this bank"));
+            return Err(Failure::rejected(
+                BankCode::CreditorBankInvalid,
+                "CdtrAgt does not name this bank",
+            ));
         }
 
         let number = domestic_number(&transfer.creditor_account);
@@ -138,31 +153,55 @@ impl<'a> Credit<'a> {
         let content = content_digest(transfer, &to.to_string());
         reference_claims::claim(unit, &identity, content).await?;
 
-        let references = serde_json::to_string(&identity).map_err(|error| internal_error(&error))?;
+        let references =
+            serde_json::to_string(&identity).map_err(|error| internal_error(&error))?;
         let delivery = deterministic_id(&[&references, &content.to_string()]);
-        Ok(Self { identity, content, delivery, to, transfer })
+        Ok(Self {
+            identity,
+            content,
+            delivery,
+            to,
+            transfer,
+        })
     }
 
     /// Posts the payment. A rejection precedes every write.
     async fn post(&self, tx: &Transaction) -> Result<Receipt, Failure> {
-        let Transfer { amount, settled_on, creditor, remittance, .. } = self.transfer;
+        let Transfer {
+            amount,
+            settled_on,
+            creditor,
+            remittance,
+            ..
+        } = self.transfer;
         if tx.query_one(IS_EARLY, &[settled_on]).await?.try_get(0)? {
-            let detail = format!("the settlement date {settled_on} is later than the next business day");
+            let detail =
+                format!("the settlement date {settled_on} is later than the next business day");
             return Err(Failure::rejected(BankCode::DayRejected, detail));
         }
 
         let (mut accounts, mut writer) = LockedAccounts::lock(tx, &[self.to], 2).await?;
         read_conditions(tx, &mut accounts, &mut writer, 0).await?;
         let account = accounts.get(self.to).map_err(Failure::Rejected)?;
-        account.require_holder(creditor.name.as_deref()).map_err(Failure::Rejected)?;
-        account.require_currency(amount.currency).map_err(Failure::Rejected)?;
+        account
+            .require_holder(creditor.name.as_deref())
+            .map_err(Failure::Rejected)?;
+        account
+            .require_currency(amount.currency)
+            .map_err(Failure::Rejected)?;
         let leg = account.credit(amount.minor).map_err(Failure::Rejected)?;
 
-        let details = PaymentDetails { remittance: remittance.clone(), ..PaymentDetails::default() };
+        let details = PaymentDetails {
+            remittance: remittance.clone(),
+            ..PaymentDetails::default()
+        };
         let posting = NewPosting {
             peer: Some(self.delivery),
             details: Some(Box::new(details)),
-            legs: vec![Leg::internal(NOSTRO, Money::new(-amount.minor, amount.currency)), leg],
+            legs: vec![
+                Leg::internal(NOSTRO, Money::new(-amount.minor, amount.currency)),
+                leg,
+            ],
             ..NewPosting::new(
                 Uuid::now_v7(),
                 PostingKind::PaymentIn,
@@ -179,24 +218,53 @@ impl<'a> Credit<'a> {
     }
 
     async fn store_payer(&self, tx: &Transaction, posting: Uuid) -> Result<(), Failure> {
-        let Transfer { debtor_account, debtor, end_to_end_id, .. } = self.transfer;
-        let PaymentIdentity { transaction_id, uetr, .. } = &self.identity;
+        let Transfer {
+            debtor_account,
+            debtor,
+            end_to_end_id,
+            ..
+        } = self.transfer;
+        let PaymentIdentity {
+            transaction_id,
+            uetr,
+            ..
+        } = &self.identity;
         let bank_ids = self.identity.bank_ids();
         let reference = transaction_id.as_ref().or(uetr.as_ref());
         let account = debtor_account.id.number();
         let name = debtor.name.as_deref().unwrap_or_default();
 
-        tx.query(PAYER, &[&posting, &bank_ids, &reference, &account, &name, end_to_end_id, uetr])
-            .await
-            .map(drop)
+        tx.query(
+            PAYER,
+            &[
+                &posting,
+                &bank_ids,
+                &reference,
+                &account,
+                &name,
+                end_to_end_id,
+                uetr,
+            ],
+        )
+        .await
+        .map(drop)
     }
 
     /// Stores the outcome under this delivery's references, of which a repeated delivery can have more than the first.
     async fn record(&self, tx: &Transaction, outcome: &Outcome) -> Result<(), Failure> {
         let account = self.to.to_string();
-        tx.query(RECORD, &[&self.content, &self.delivery, &account, &Json(&self.identity), &Json(outcome)])
-            .await
-            .map(drop)
+        tx.query(
+            RECORD,
+            &[
+                &self.content,
+                &self.delivery,
+                &account,
+                &Json(&self.identity),
+                &Json(outcome),
+            ],
+        )
+        .await
+        .map(drop)
     }
 }
 
@@ -212,20 +280,29 @@ impl TransactionBody for Credit<'_> {
                 Relation::Same => {
                     let Json(outcome) = row.try_get("outcome")?;
                     self.record(tx, &outcome).await?;
-                    return Ok(InstructionResult { outcome, replayed: true });
+                    return Ok(InstructionResult {
+                        outcome,
+                        replayed: true,
+                    });
                 }
                 Relation::Ambiguous => is_ambiguous = true,
                 Relation::Distinct => {}
             }
         }
 
-        let posted =
-            if is_ambiguous { Err(Failure::Rejected(RequestKey::reused())) } else { self.post(tx).await };
+        let posted = if is_ambiguous {
+            Err(Failure::Rejected(RequestKey::reused()))
+        } else {
+            self.post(tx).await
+        };
         let outcome = match posted {
             Err(Failure::Rejected(problem)) => Err(problem),
             posted => Ok(posted?),
         };
         self.record(tx, &outcome).await?;
-        Ok(InstructionResult { outcome, replayed: false })
+        Ok(InstructionResult {
+            outcome,
+            replayed: false,
+        })
     }
 }

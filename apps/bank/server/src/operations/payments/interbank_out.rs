@@ -69,19 +69,36 @@ impl TransactionBody for Claim<'_> {
     type Output = Vec<Transfer>;
     async fn run(&self, tx: &Transaction) -> Result<Vec<Transfer>, Failure> {
         let day = now_in_china().date();
-        let rows = tx.query(CLAIM, &[&i64::try_from(MESSAGE_PAYMENTS_MAX).unwrap_or(i64::MAX)]).await?;
-        rows.iter().map(|row| transfer(row, self.code, day)).collect()
+        let rows = tx
+            .query(
+                CLAIM,
+                &[&i64::try_from(MESSAGE_PAYMENTS_MAX).unwrap_or(i64::MAX)],
+            )
+            .await?;
+        rows.iter()
+            .map(|row| transfer(row, self.code, day))
+            .collect()
     }
 }
 
 /// Claims due payments and returns their number and messages. The claim commits after the payments and waits for the
 /// same replicas, so no payment is sent that a failover could lose.
-pub(crate) async fn claim(unit: &UnitContext, code: &str) -> Result<(usize, Vec<Vec<u8>>), Failure> {
+pub(crate) async fn claim(
+    unit: &UnitContext,
+    code: &str,
+) -> Result<(usize, Vec<Vec<u8>>), Failure> {
     if !unit.read(&Due).await? {
         return Ok((0, Vec::new()));
     }
     let transfers = unit.write(&Claim { code }).await?;
-    Ok((transfers.len(), if transfers.is_empty() { Vec::new() } else { encode(transfers, code) }))
+    Ok((
+        transfers.len(),
+        if transfers.is_empty() {
+            Vec::new()
+        } else {
+            encode(transfers, code)
+        },
+    ))
 }
 
 /// Encodes one message for all payments or, if that fails, one each, so that an invalid payment does not
@@ -94,7 +111,9 @@ fn encode(transfers: Vec<Transfer>, code: &str) -> Vec<Vec<u8>> {
     let encode_one = |transfer: Transfer| {
         let payment = transfer.transaction_id.clone();
         let written = pacs008::write(&message(vec![transfer], code));
-        written.inspect_err(|faults| tracing::error!(?payment, %faults, "a payment cannot be written")).ok()
+        written
+            .inspect_err(|faults| tracing::error!(?payment, %faults, "a payment cannot be written"))
+            .ok()
     };
     all.transfers.into_iter().filter_map(encode_one).collect()
 }
@@ -168,23 +187,40 @@ pub(crate) async fn settle_all(unit: &UnitContext, report: &Report) -> Result<()
     }
     let mut settled = Vec::new();
     for transfer in &report.transfers {
-        let payment = transfer.transaction_id.as_deref().and_then(|id| Uuid::try_parse(id).ok());
+        let payment = transfer
+            .transaction_id
+            .as_deref()
+            .and_then(|id| Uuid::try_parse(id).ok());
         let Some(payment) = payment else {
             tracing::error!(id = ?transfer.transaction_id, "status report for an unknown payment");
             continue;
         };
         match transfer.outcome.status {
             Status::Settled => settled.push(payment),
-            Status::Rejected => unit.write(&Return { payment, reason: reason(&transfer.outcome) }).await?,
+            Status::Rejected => {
+                unit.write(&Return {
+                    payment,
+                    reason: reason(&transfer.outcome),
+                })
+                .await?
+            }
             // Not final; another report follows.
             _ => {}
         }
     }
-    if settled.is_empty() { Ok(()) } else { unit.write(&Settle(settled)).await }
+    if settled.is_empty() {
+        Ok(())
+    } else {
+        unit.write(&Settle(settled)).await
+    }
 }
 
 fn reason(outcome: &Outcome) -> String {
-    match outcome.reasons.first().and_then(|reason| reason.code.as_ref()) {
+    match outcome
+        .reasons
+        .first()
+        .and_then(|reason| reason.code.as_ref())
+    {
         Some(CodeChoice::Code(code) | CodeChoice::Proprietary(code)) => code.clone(),
         None => "NARR".into(),
     }
@@ -197,7 +233,9 @@ async fn end(
     state: PostingState,
     reason: Option<&str>,
 ) -> Result<Vec<Row>, Failure> {
-    let ended = tx.query(END, &[&payments, &state.as_str(), &reason]).await?;
+    let ended = tx
+        .query(END, &[&payments, &state.as_str(), &reason])
+        .await?;
     if ended.len() < payments.len() {
         for row in tx.query(CONFLICTING, &[&payments, &state.as_str()]).await? {
             // The first status stands; the conflict needs manual reconciliation.
@@ -218,10 +256,20 @@ impl TransactionBody for Settle {
         for row in end(tx, &self.0, PostingState::Completed, None).await? {
             let amount = Money::new(row.try_get("amount_minor")?, currency_of(&row)?);
             let (account, text) = (row.try_get("account")?, row.try_get("text")?);
-            let draft = NewPosting::new(Uuid::now_v7(), PostingKind::PaymentSettled, account, amount, text);
+            let draft = NewPosting::new(
+                Uuid::now_v7(),
+                PostingKind::PaymentSettled,
+                account,
+                amount,
+                text,
+            );
             let cleared = Leg::internal(CLEARING, Money::new(-amount.minor, amount.currency));
             let legs = vec![cleared, Leg::internal(NOSTRO, amount)];
-            postings.push(NewPosting { peer: Some(row.try_get("posting")?), legs, ..draft });
+            postings.push(NewPosting {
+                peer: Some(row.try_get("posting")?),
+                legs,
+                ..draft
+            });
         }
         if postings.is_empty() {
             return Ok(());
@@ -240,7 +288,15 @@ struct Return {
 impl TransactionBody for Return {
     type Output = ();
     async fn run(&self, tx: &Transaction) -> Result<(), Failure> {
-        if end(tx, &[self.payment], PostingState::Reversed, Some(&self.reason)).await?.is_empty() {
+        if end(
+            tx,
+            &[self.payment],
+            PostingState::Reversed,
+            Some(&self.reason),
+        )
+        .await?
+        .is_empty()
+        {
             return Ok(());
         }
         returns::post_return(tx, self.payment).await

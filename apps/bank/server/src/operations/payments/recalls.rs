@@ -94,15 +94,26 @@ pub(crate) async fn request_recall(
         requester: Delegation::of(principal),
     })
     .map_err(|error| internal_error(&error))?;
-    tx.send(recall, &to.to_string(), RECALL_MESSAGE, &request).await?;
-    Ok(Receipt { posting: recall, kind: PostingKind::Reversal, state: PostingState::InTransit })
+    tx.send(recall, &to.to_string(), RECALL_MESSAGE, &request)
+        .await?;
+    Ok(Receipt {
+        posting: recall,
+        kind: PostingKind::Reversal,
+        state: PostingState::InTransit,
+    })
 }
 
 /// The latest recall of a transfer.
 pub(crate) async fn latest(tx: &Transaction, transfer: Uuid) -> Result<Option<Recall>, Failure> {
-    let Some(row) = tx.query_opt(LATEST, &[&transfer]).await? else { return Ok(None) };
+    let Some(row) = tx.query_opt(LATEST, &[&transfer]).await? else {
+        return Ok(None);
+    };
     let state = RecallState::parse(row.try_get("state")?)?;
-    Ok(Some(Recall { posting: row.try_get("recall")?, state, reason: row.try_get("reason")? }))
+    Ok(Some(Recall {
+        posting: row.try_get("recall")?,
+        state,
+        reason: row.try_get("reason")?,
+    }))
 }
 
 /// In the payee's unit: debits the payee, subject to funds and blocks.
@@ -110,25 +121,54 @@ pub(crate) async fn receive(tx: &Transaction, message: &Message) -> Result<(), F
     let request: RecallMessage = serde_json::from_value(message.payload.clone())
         .map_err(|error| Failure::not_executed(Code::UnitUnavailable, error.to_string()))?;
     let row = tx.query_opt(ARRIVED, &[&request.transfer]).await?;
-    let row =
-        row.ok_or_else(|| Failure::rejected(BankCode::PostingNotFound, "the transfer has not arrived here"))?;
+    let row = row.ok_or_else(|| {
+        Failure::rejected(
+            BankCode::PostingNotFound,
+            "the transfer has not arrived here",
+        )
+    })?;
     if PostingState::parse(row.try_get("state")?)? == PostingState::Reversed {
-        return Err(Failure::rejected(BankCode::NotReversible, "the transfer is already reversed"));
+        return Err(Failure::rejected(
+            BankCode::NotReversible,
+            "the transfer is already reversed",
+        ));
     }
     let arrived: Uuid = row.try_get("posting")?;
     let account = parse_account_number(row.try_get("account")?)?;
     if !request.requester.reaches(tx, account).await? {
-        let detail = "the payee belongs to another member; a channel of the centre can recall the transfer";
+        let detail =
+            "the payee belongs to another member; a channel of the centre can recall the transfer";
         return Err(Failure::rejected(BankCode::NotReversible, detail));
     }
     let amount = Money::new(row.try_get("amount_minor")?, currency_of(&row)?);
     let (mut accounts, mut writer) = LockedAccounts::lock(tx, &[account], 2).await?;
-    let debit = accounts.get(account).and_then(|account| account.reverse_out(amount.minor));
-    let legs = vec![debit.map_err(Failure::Rejected)?, Leg::internal(IN_TRANSIT, amount)];
+    let debit = accounts
+        .get(account)
+        .and_then(|account| account.reverse_out(amount.minor));
+    let legs = vec![
+        debit.map_err(Failure::Rejected)?,
+        Leg::internal(IN_TRANSIT, amount),
+    ];
     let own = account.to_string();
-    let draft = NewPosting::new(Uuid::now_v7(), PostingKind::Reversal, &own, amount, &request.text);
+    let draft = NewPosting::new(
+        Uuid::now_v7(),
+        PostingKind::Reversal,
+        &own,
+        amount,
+        &request.text,
+    );
     let (reverses, value_day) = (Some(arrived), Some(row.try_get("value_day")?));
-    writer.post(tx, vec![NewPosting { reverses, value_day, legs, ..draft }]).await?;
+    writer
+        .post(
+            tx,
+            vec![NewPosting {
+                reverses,
+                value_day,
+                legs,
+                ..draft
+            }],
+        )
+        .await?;
     tx.query(REVERSED, &[&arrived]).await.map(drop)
 }
 
@@ -142,22 +182,51 @@ pub(crate) async fn settle(
     let pending = pending.ok_or_else(|| Failure::internal("a recall is settled twice"))?;
     if let MessageOutcome::Rejected { code, .. } = outcome {
         let (state, reason) = (RecallState::Rejected.as_str(), code.as_str());
-        return tx.query(END, &[&message.id, &state, &Some(reason)]).await.map(drop);
+        return tx
+            .query(END, &[&message.id, &state, &Some(reason)])
+            .await
+            .map(drop);
     }
     let transfer: Uuid = pending.try_get("posting")?;
     let row = tx.query_one(SENT, &[&transfer]).await?;
     let account = parse_account_number(row.try_get("account")?)?;
     let amount = Money::new(row.try_get("amount_minor")?, currency_of(&row)?);
     let (mut accounts, mut writer) = LockedAccounts::lock(tx, &[account], 2).await?;
-    let credit = suspense::credit_or_suspend(tx, &mut accounts, account, amount, message.id).await?;
-    let legs = vec![Leg::internal(IN_TRANSIT, Money::new(-amount.minor, amount.currency)), credit];
+    let credit =
+        suspense::credit_or_suspend(tx, &mut accounts, account, amount, message.id).await?;
+    let legs = vec![
+        Leg::internal(IN_TRANSIT, Money::new(-amount.minor, amount.currency)),
+        credit,
+    ];
     let request: RecallMessage = serde_json::from_value(message.payload.clone())
         .map_err(|error| Failure::internal(format!("malformed recall message: {error}")))?;
     let own = account.to_string();
-    let draft = NewPosting::new(message.id, PostingKind::Reversal, &own, amount, &request.text);
+    let draft = NewPosting::new(
+        message.id,
+        PostingKind::Reversal,
+        &own,
+        amount,
+        &request.text,
+    );
     let (key, reverses) = (Some(pending.try_get("idempotency_key")?), Some(transfer));
     let value_day = Some(row.try_get("value_day")?);
-    writer.post(tx, vec![NewPosting { key, reverses, value_day, legs, ..draft }]).await?;
+    writer
+        .post(
+            tx,
+            vec![NewPosting {
+                key,
+                reverses,
+                value_day,
+                legs,
+                ..draft
+            }],
+        )
+        .await?;
     tx.query(REVERSED, &[&transfer]).await?;
-    tx.query(END, &[&message.id, &RecallState::Done.as_str(), &None::<&str>]).await.map(drop)
+    tx.query(
+        END,
+        &[&message.id, &RecallState::Done.as_str(), &None::<&str>],
+    )
+    .await
+    .map(drop)
 }

@@ -6,7 +6,9 @@
 use dujiang_api::Slot;
 use dujiang_bank_domain::AccountNumber;
 use dujiang_routing::slot_of;
-use dujiang_sdk::{Failure, Message, MessageOutcome, RequestKey, Transaction, TransactionBody, UnitContext};
+use dujiang_sdk::{
+    Failure, Message, MessageOutcome, RequestKey, Transaction, TransactionBody, UnitContext,
+};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -41,17 +43,32 @@ pub(super) async fn claim(
 ) -> Result<(), Failure> {
     // In a fixed order, so that two competing payments cannot win one reference each.
     if let Some(reference) = identity.transaction_id.clone() {
-        ReferenceClaim { reference, namespaces: identity.bank_ids(), content }.make(unit).await?;
+        ReferenceClaim {
+            reference,
+            namespaces: identity.bank_ids(),
+            content,
+        }
+        .make(unit)
+        .await?;
     }
     if let Some(reference) = identity.uetr.clone() {
-        ReferenceClaim { reference, namespaces: vec![WORLDWIDE.to_owned()], content }.make(unit).await?;
+        ReferenceClaim {
+            reference,
+            namespaces: vec![WORLDWIDE.to_owned()],
+            content,
+        }
+        .make(unit)
+        .await?;
     }
     Ok(())
 }
 
 /// Stores the claim of another unit.
 pub(crate) async fn receive(tx: &Transaction, message: &Message) -> Result<(), Failure> {
-    ReferenceClaim::deserialize(&message.payload).map_err(|error| internal_error(&error))?.run(tx).await
+    ReferenceClaim::deserialize(&message.payload)
+        .map_err(|error| internal_error(&error))?
+        .run(tx)
+        .await
 }
 
 impl ReferenceClaim {
@@ -83,7 +100,13 @@ impl TransactionBody for ReferenceClaim {
     type Output = ();
     async fn run(&self, tx: &Transaction) -> Result<(), Failure> {
         let slot = i32::from(self.slot().get());
-        for row in tx.query(CLAIM, &[&self.reference, &self.namespaces, &slot, &self.content]).await? {
+        for row in tx
+            .query(
+                CLAIM,
+                &[&self.reference, &self.namespaces, &slot, &self.content],
+            )
+            .await?
+        {
             if row.try_get::<_, Uuid>("content")? != self.content {
                 return Err(Failure::Rejected(RequestKey::reused()));
             }

@@ -29,7 +29,8 @@ const REVERSE_FEE: &str = "
 /// Posts a return. The caller has locked the original posting and updates its state.
 pub(crate) async fn post_return(tx: &Transaction, original: Uuid) -> Result<(), Failure> {
     let row = tx.query_opt(ORIGINAL, &[&original]).await?;
-    let row = row.ok_or_else(|| Failure::internal("the posting of a returned payment is missing"))?;
+    let row =
+        row.ok_or_else(|| Failure::internal("the posting of a returned payment is missing"))?;
     let account: &str = row.try_get("account")?;
     let payer = parse_account_number(account)?;
     let (kind, internal, event) = match PostingKind::parse(row.try_get("kind")?)? {
@@ -38,14 +39,22 @@ pub(crate) async fn post_return(tx: &Transaction, original: Uuid) -> Result<(), 
     };
     let amount = Money::new(row.try_get("amount_minor")?, currency_of(&row)?);
     let draft = NewPosting::new(Uuid::now_v7(), kind, account, amount, row.try_get("text")?);
-    let legs = vec![Leg::internal(internal, Money::new(-amount.minor, amount.currency))];
-    let mut postings = vec![NewPosting { reverses: Some(original), legs, ..draft }];
+    let legs = vec![Leg::internal(
+        internal,
+        Money::new(-amount.minor, amount.currency),
+    )];
+    let mut postings = vec![NewPosting {
+        reverses: Some(original),
+        legs,
+        ..draft
+    }];
     // Lock order: postings before accounts.
     postings.extend(fee_refund(tx, original, account).await?);
     let (mut accounts, mut writer) = LockedAccounts::lock(tx, &[payer], 2 * postings.len()).await?;
     for draft in &mut postings {
         let credit =
-            suspense::credit_or_suspend(tx, &mut accounts, payer, draft.amount, draft.posting).await?;
+            suspense::credit_or_suspend(tx, &mut accounts, payer, draft.amount, draft.posting)
+                .await?;
         draft.legs.push(credit);
     }
     writer.post(tx, postings).await?;
@@ -54,7 +63,10 @@ pub(crate) async fn post_return(tx: &Transaction, original: Uuid) -> Result<(), 
     }
     let day: Date = row.try_get("booking_day")?;
     read_conditions_on(tx, &mut accounts, day, writer.day()).await?;
-    accounts.get(payer).map_err(Failure::Rejected)?.revert_usage(event, amount.minor, day);
+    accounts
+        .get(payer)
+        .map_err(Failure::Rejected)?
+        .revert_usage(event, amount.minor, day);
     if let Some(usage) = UsageRows::of(&accounts).upsert() {
         tx.write_all(&[usage]).await?;
     }
@@ -62,13 +74,26 @@ pub(crate) async fn post_return(tx: &Transaction, original: Uuid) -> Result<(), 
 }
 
 /// The fee refund without its credit leg, or `None` if no fee was charged.
-async fn fee_refund(tx: &Transaction, original: Uuid, account: &str) -> Result<Option<NewPosting>, Failure> {
+async fn fee_refund(
+    tx: &Transaction,
+    original: Uuid,
+    account: &str,
+) -> Result<Option<NewPosting>, Failure> {
     let fee = fee_posting_id(original);
-    let Some(row) = tx.query_opt(REVERSE_FEE, &[&fee, &BANK]).await? else { return Ok(None) };
+    let Some(row) = tx.query_opt(REVERSE_FEE, &[&fee, &BANK]).await? else {
+        return Ok(None);
+    };
     let amount = Money::new(row.try_get("amount_minor")?, currency_of(&row)?);
     let text = format!("fee refund: {original} was rejected");
     let draft = NewPosting::new(Uuid::now_v7(), PostingKind::Fee, account, amount, &text);
     let earned = Leg::internal(BANK, Money::new(-amount.minor, amount.currency));
-    let legs = vec![Leg { gl: row.try_get("gl")?, ..earned }];
-    Ok(Some(NewPosting { reverses: Some(fee), legs, ..draft }))
+    let legs = vec![Leg {
+        gl: row.try_get("gl")?,
+        ..earned
+    }];
+    Ok(Some(NewPosting {
+        reverses: Some(fee),
+        legs,
+        ..draft
+    }))
 }

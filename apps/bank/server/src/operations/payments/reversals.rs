@@ -25,7 +25,10 @@ const LOCK: &str = "
 pub(crate) const MARK_REVERSED: &str = "UPDATE postings SET state = 'reversed' WHERE posting = $1";
 
 pub(crate) fn posting_not_found(posting: Uuid) -> Failure {
-    Failure::rejected(BankCode::PostingNotFound, format!("the account has no posting {posting}"))
+    Failure::rejected(
+        BankCode::PostingNotFound,
+        format!("the account has no posting {posting}"),
+    )
 }
 
 pub(crate) struct ReversePosting<'a> {
@@ -40,13 +43,18 @@ pub(crate) struct ReversePosting<'a> {
 impl TransactionBody for ReversePosting<'_> {
     type Output = StoredResponse;
     async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
-        let row = tx.query_opt(LOCK, &[&self.posting, &self.account.to_string()]).await?;
+        let row = tx
+            .query_opt(LOCK, &[&self.posting, &self.account.to_string()])
+            .await?;
         let row = row.ok_or_else(|| posting_not_found(self.posting))?;
         let kind = PostingKind::parse(row.try_get("kind")?)?;
         match PostingState::parse(row.try_get("state")?)? {
             PostingState::Completed => {}
             state => {
-                return Err(Failure::rejected(BankCode::NotReversible, format!("the posting is {state}")));
+                return Err(Failure::rejected(
+                    BankCode::NotReversible,
+                    format!("the posting is {state}"),
+                ));
             }
         }
         let amount = Money::new(row.try_get("amount_minor")?, currency_of(&row)?);
@@ -59,8 +67,13 @@ impl TransactionBody for ReversePosting<'_> {
                 ));
             }
             let posting =
-                loan_corrections::reverse(tx, payer, (self.posting, kind), (self.text, self.key)).await?;
-            let receipt = Receipt { posting, kind: PostingKind::Reversal, state: PostingState::Completed };
+                loan_corrections::reverse(tx, payer, (self.posting, kind), (self.text, self.key))
+                    .await?;
+            let receipt = Receipt {
+                posting,
+                kind: PostingKind::Reversal,
+                state: PostingState::Completed,
+            };
             return StoredResponse::json(receipt.status(), &receipt);
         }
         let payee: Option<&str> = row.try_get("to_account")?;
@@ -74,23 +87,33 @@ impl TransactionBody for ReversePosting<'_> {
         let numbers: Vec<AccountNumber> = std::iter::once(payer).chain(payee).collect();
         // A split may have separated the parties of a local transfer. It is then recalled like one between units.
         if !self.unit.owns(payer.slot()) {
-            let detail = "the payer is now in another unit; reverse the transfer at the payer's account";
+            let detail =
+                "the payer is now in another unit; reverse the transfer at the payer's account";
             return Err(Failure::rejected(BankCode::NotReversible, detail));
         }
         let is_local = payee.is_none_or(|payee| self.unit.owns(payee.slot()));
         let (mut accounts, mut writer) = match (kind, payee) {
-            (PostingKind::Deposit | PostingKind::Withdrawal | PostingKind::Transfer, _) if is_local => {
+            (PostingKind::Deposit | PostingKind::Withdrawal | PostingKind::Transfer, _)
+                if is_local =>
+            {
                 LockedAccounts::lock(tx, &numbers, 2).await?
             }
             (PostingKind::TransferOut | PostingKind::Transfer, Some(payee)) => {
                 // Recall only if the payer can receive the refund.
                 let (mut accounts, _) = LockedAccounts::lock(tx, &[payer], 0).await?;
-                let back =
-                    accounts.get(payer).and_then(|account| account.blocked_minor(AccountAction::ReversalIn));
+                let back = accounts
+                    .get(payer)
+                    .and_then(|account| account.blocked_minor(AccountAction::ReversalIn));
                 back.map_err(Failure::Rejected)?;
-                let asked =
-                    recalls::request_recall(tx, self.principal, self.posting, payee, self.text, self.key)
-                        .await?;
+                let asked = recalls::request_recall(
+                    tx,
+                    self.principal,
+                    self.posting,
+                    payee,
+                    self.text,
+                    self.key,
+                )
+                .await?;
                 return StoredResponse::json(asked.status(), &asked);
             }
             _ => {
@@ -104,21 +127,43 @@ impl TransactionBody for ReversePosting<'_> {
             Leg::internal(CASH, Money::new(-amount.minor, amount.currency))
         } else {
             let credited = accounts.get(payee.unwrap_or(payer));
-            credited.and_then(|account| account.reverse_out(amount.minor)).map_err(Failure::Rejected)?
+            credited
+                .and_then(|account| account.reverse_out(amount.minor))
+                .map_err(Failure::Rejected)?
         };
         let credit = if kind == PostingKind::Deposit {
             Leg::internal(CASH, amount)
         } else {
-            accounts.get(payer).map_err(Failure::Rejected)?.reverse_in(amount.minor)?
+            accounts
+                .get(payer)
+                .map_err(Failure::Rejected)?
+                .reverse_in(amount.minor)?
         };
         let legs = vec![debit, credit];
         let own = self.account.to_string();
-        let draft = NewPosting::new(Uuid::now_v7(), PostingKind::Reversal, &own, amount, self.text);
+        let draft = NewPosting::new(
+            Uuid::now_v7(),
+            PostingKind::Reversal,
+            &own,
+            amount,
+            self.text,
+        );
         let (key, reverses) = (Some(self.key.to_owned()), Some(self.posting));
         // The original value date also undoes the effect on interest.
         let value_day = Some(row.try_get("value_day")?);
         let receipt = Receipt::of(&draft);
-        writer.post(tx, vec![NewPosting { key, reverses, value_day, legs, ..draft }]).await?;
+        writer
+            .post(
+                tx,
+                vec![NewPosting {
+                    key,
+                    reverses,
+                    value_day,
+                    legs,
+                    ..draft
+                }],
+            )
+            .await?;
         tx.query(MARK_REVERSED, &[&self.posting]).await?;
         let original_day = row.try_get("value_day")?;
         if kind != PostingKind::Deposit && original_day < writer.day() {

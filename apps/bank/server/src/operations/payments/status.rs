@@ -10,25 +10,50 @@ use crate::ledger::posting::PostingState;
 /// The status to report for a result.
 pub(crate) fn payment_status(response: Result<InstructionResult, Problem>) -> Outcome {
     match response {
-        Ok(InstructionResult { outcome: Ok(receipt), .. }) => {
+        Ok(InstructionResult {
+            outcome: Ok(receipt),
+            ..
+        }) => {
             let done = receipt.state == PostingState::Completed;
-            let status = if done { Status::Settled } else { Status::InProcess };
+            let status = if done {
+                Status::Settled
+            } else {
+                Status::InProcess
+            };
             // Without hyphens, to fit ISO 20022's 35 characters.
             let reference = Some(receipt.posting.simple().to_string());
-            Outcome { reference, ..Outcome::plain(status) }
+            Outcome {
+                reference,
+                ..Outcome::plain(status)
+            }
         }
         Err(problem) if is_undecided(&problem) => {
-            let detail = format!("{}; resend the same file to get the final status", describe(&problem));
-            Outcome { reasons: vec![Reason::new("NARR", &detail)], ..Outcome::plain(Status::Pending) }
+            let detail = format!(
+                "{}; resend the same file to get the final status",
+                describe(&problem)
+            );
+            Outcome {
+                reasons: vec![Reason::new("NARR", &detail)],
+                ..Outcome::plain(Status::Pending)
+            }
         }
-        Ok(InstructionResult { outcome: Err(problem), .. }) | Err(problem) => rejected(&problem),
+        Ok(InstructionResult {
+            outcome: Err(problem),
+            ..
+        })
+        | Err(problem) => rejected(&problem),
     }
 }
 
 /// The status of a transfer that was in transit: settled, or returned with an ISO 20022 reason code.
 pub(crate) fn ended(posting: uuid::Uuid, return_reason: Option<&str>) -> Outcome {
-    let status = if return_reason.is_some() { Status::Rejected } else { Status::Settled };
-    let reasons = return_reason.map(|code| Reason::new(code, "the payment was returned and refunded"));
+    let status = if return_reason.is_some() {
+        Status::Rejected
+    } else {
+        Status::Settled
+    };
+    let reasons =
+        return_reason.map(|code| Reason::new(code, "the payment was returned and refunded"));
     Outcome {
         reference: Some(posting.simple().to_string()),
         reasons: reasons.into_iter().collect(),
@@ -38,20 +63,35 @@ pub(crate) fn ended(posting: uuid::Uuid, return_reason: Option<&str>) -> Outcome
 
 /// The status of a stored transfer.
 pub(crate) fn scheduled(day: jiff::civil::Date) -> Outcome {
-    let detail = format!("it will be executed on {day}; resend the same file then to get its outcome");
-    Outcome { reasons: vec![Reason::new("NARR", &detail)], ..Outcome::plain(Status::Accepted) }
+    let detail =
+        format!("it will be executed on {day}; resend the same file then to get its outcome");
+    Outcome {
+        reasons: vec![Reason::new("NARR", &detail)],
+        ..Outcome::plain(Status::Accepted)
+    }
 }
 
 /// The status of a transfer that waits for a second officer; `path` locates the pending order.
 pub(crate) fn awaiting_approval(path: &str) -> Outcome {
     let reasons = vec![Reason::new("NARR", &format!("awaiting approval: {path}"))];
-    Outcome { reasons, ..Outcome::plain(Status::Pending) }
+    Outcome {
+        reasons,
+        ..Outcome::plain(Status::Pending)
+    }
 }
 
 /// True if the instruction may still execute: its outcome is unknown or the failure is retryable.
 pub(crate) fn is_undecided(problem: &Problem) -> bool {
-    let unknown = [Code::OutcomeUnknown, Code::IdempotencyInProgress, Code::Internal, Code::RateLimited];
-    problem.is_not_executed() || problem.platform_code().is_some_and(|code| unknown.contains(&code))
+    let unknown = [
+        Code::OutcomeUnknown,
+        Code::IdempotencyInProgress,
+        Code::Internal,
+        Code::RateLimited,
+    ];
+    problem.is_not_executed()
+        || problem
+            .platform_code()
+            .is_some_and(|code| unknown.contains(&code))
 }
 
 fn rejected(problem: &Problem) -> Outcome {
@@ -101,8 +141,15 @@ mod tests {
     #[test]
     fn reports_only_certain_outcomes_as_final() {
         let posted = |state| {
-            let receipt = Receipt { posting: Uuid::nil(), kind: PostingKind::Transfer, state };
-            payment_status(Ok(InstructionResult { outcome: Ok(receipt), replayed: false }))
+            let receipt = Receipt {
+                posting: Uuid::nil(),
+                kind: PostingKind::Transfer,
+                state,
+            };
+            payment_status(Ok(InstructionResult {
+                outcome: Ok(receipt),
+                replayed: false,
+            }))
         };
         assert_eq!(posted(PostingState::Completed).status, Status::Settled);
         assert_eq!(posted(PostingState::InTransit).status, Status::InProcess);
@@ -116,11 +163,21 @@ mod tests {
             (Problem::new(Code::Overloaded, ""), Status::Pending),
             (Problem::new(Code::OutcomeUnknown, ""), Status::Pending),
             (Problem::new(Code::Internal, ""), Status::Pending),
-            (Problem::new(BankCode::AccountInOtherUnit, ""), Status::Rejected),
-            (Problem::new(Code::IdempotencyKeyReused, ""), Status::Rejected),
+            (
+                Problem::new(BankCode::AccountInOtherUnit, ""),
+                Status::Rejected,
+            ),
+            (
+                Problem::new(Code::IdempotencyKeyReused, ""),
+                Status::Rejected,
+            ),
         ];
         for (problem, status) in cases {
-            assert_eq!(payment_status(Err(problem.clone())).status, status, "{problem}");
+            assert_eq!(
+                payment_status(Err(problem.clone())).status,
+                status,
+                "{problem}"
+            );
         }
     }
 }

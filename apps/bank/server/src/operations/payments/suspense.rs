@@ -13,7 +13,8 @@ use crate::ledger::posting::PostingKind;
 use crate::ledger::usage::read_conditions;
 use crate::ledger::writer::{Leg, NewPosting};
 
-const INSERT: &str = "INSERT INTO suspense (item, account, amount_minor, currency) VALUES ($1, $2, $3, $4)";
+const INSERT: &str =
+    "INSERT INTO suspense (item, account, amount_minor, currency) VALUES ($1, $2, $3, $4)";
 const LOCK: &str = "
     SELECT amount_minor, currency, ended_by FROM suspense WHERE item = $1 AND account = $2 FOR NO KEY UPDATE";
 const END: &str = "UPDATE suspense SET ended_by = $2 WHERE item = $1";
@@ -33,12 +34,39 @@ impl TransactionBody for PlaceInSuspense<'_> {
         // cash.
         accounts.get(self.account).map_err(Failure::Rejected)?;
         let (account, currency) = (self.account.to_string(), self.amount.currency);
-        let draft = NewPosting::new(Uuid::now_v7(), PostingKind::Suspended, &account, self.amount, self.text);
+        let draft = NewPosting::new(
+            Uuid::now_v7(),
+            PostingKind::Suspended,
+            &account,
+            self.amount,
+            self.text,
+        );
         let receipt = Receipt::of(&draft);
         let debit = Money::new(-self.amount.minor, currency);
-        let legs = vec![Leg::internal(CASH, debit), Leg::internal(SUSPENSE, self.amount)];
-        writer.post(tx, vec![NewPosting { key: Some(self.key.to_owned()), legs, ..draft }]).await?;
-        tx.query(INSERT, &[&receipt.posting, &account, &self.amount.minor, &currency.code()]).await?;
+        let legs = vec![
+            Leg::internal(CASH, debit),
+            Leg::internal(SUSPENSE, self.amount),
+        ];
+        writer
+            .post(
+                tx,
+                vec![NewPosting {
+                    key: Some(self.key.to_owned()),
+                    legs,
+                    ..draft
+                }],
+            )
+            .await?;
+        tx.query(
+            INSERT,
+            &[
+                &receipt.posting,
+                &account,
+                &self.amount.minor,
+                &currency.code(),
+            ],
+        )
+        .await?;
         StoredResponse::json(receipt.status(), &receipt)
     }
 }
@@ -55,12 +83,21 @@ pub(crate) struct ReleaseSuspense<'a> {
 impl TransactionBody for ReleaseSuspense<'_> {
     type Output = StoredResponse;
     async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
-        let row = tx.query_opt(LOCK, &[&self.item, &self.account.to_string()]).await?;
-        let missing =
-            || Failure::rejected(BankCode::PostingNotFound, "the account has no suspense item with this ID");
+        let row = tx
+            .query_opt(LOCK, &[&self.item, &self.account.to_string()])
+            .await?;
+        let missing = || {
+            Failure::rejected(
+                BankCode::PostingNotFound,
+                "the account has no suspense item with this ID",
+            )
+        };
         let row = row.ok_or_else(missing)?;
         if row.try_get::<_, Option<Uuid>>("ended_by")?.is_some() {
-            return Err(Failure::rejected(Code::Rejected, "the suspense item was already released"));
+            return Err(Failure::rejected(
+                Code::Rejected,
+                "the suspense item was already released",
+            ));
         }
         let amount = Money::new(row.try_get("amount_minor")?, currency_of(&row)?);
         let receiver = self.to.unwrap_or(self.account);
@@ -74,11 +111,29 @@ impl TransactionBody for ReleaseSuspense<'_> {
             }),
         };
         let debit = Money::new(-amount.minor, amount.currency);
-        let legs = vec![Leg::internal(SUSPENSE, debit), credit.map_err(Failure::Rejected)?];
+        let legs = vec![
+            Leg::internal(SUSPENSE, debit),
+            credit.map_err(Failure::Rejected)?,
+        ];
         let own = receiver.to_string();
-        let draft = NewPosting::new(Uuid::now_v7(), PostingKind::SuspenseEnded, &own, amount, self.text);
+        let draft = NewPosting::new(
+            Uuid::now_v7(),
+            PostingKind::SuspenseEnded,
+            &own,
+            amount,
+            self.text,
+        );
         let receipt = Receipt::of(&draft);
-        writer.post(tx, vec![NewPosting { key: Some(self.key.to_owned()), legs, ..draft }]).await?;
+        writer
+            .post(
+                tx,
+                vec![NewPosting {
+                    key: Some(self.key.to_owned()),
+                    legs,
+                    ..draft
+                }],
+            )
+            .await?;
         tx.query(END, &[&self.item, &receipt.posting]).await?;
         StoredResponse::json(receipt.status(), &receipt)
     }
@@ -96,6 +151,15 @@ pub(crate) async fn credit_or_suspend(
     if account.blocked_minor(AccountAction::ReversalIn).is_ok() {
         return account.force_credit(amount.minor);
     }
-    tx.query(INSERT, &[&posting, &to.to_string(), &amount.minor, &amount.currency.code()]).await?;
+    tx.query(
+        INSERT,
+        &[
+            &posting,
+            &to.to_string(),
+            &amount.minor,
+            &amount.currency.code(),
+        ],
+    )
+    .await?;
     Ok(Leg::internal(SUSPENSE, amount))
 }

@@ -32,7 +32,10 @@ struct Fixture {
 impl Fixture {
     async fn new() -> Self {
         let world = World::with_clearing().await;
-        let (account, other) = (world.account(0, 500_000, 0).await, world.account(0, 0, 0).await);
+        let (account, other) = (
+            world.account(0, 500_000, 0).await,
+            world.account(0, 0, 0).await,
+        );
         staff(&world).await;
         staff_second_member(&world).await;
         let today = open_day(&world).await;
@@ -46,17 +49,29 @@ impl Fixture {
         launch_product(&world, "personal-loan.test", today, term_loan_product()).await;
         launch_product(&world, "personal-loan.revolving", today, revolving()).await;
         let (path, large) = (format!("/v1/accounts/{account}"), amount(100_000));
-        let pending = post(&world, "li", &format!("{path}/deposits"), json!({"amount": large})).await;
+        let pending = post(
+            &world,
+            "li",
+            &format!("{path}/deposits"),
+            json!({"amount": large}),
+        )
+        .await;
         let mut values = BTreeMap::from([
             ("account", account.clone()),
             ("other", other.clone()),
-            ("dollars", open_sibling(&world, &account, json!({"currency": "USD"})).await),
+            (
+                "dollars",
+                open_sibling(&world, &account, json!({"currency": "USD"})).await,
+            ),
             ("customer", world.get(&path).await.text("customer")),
             ("order", pending.text("order")),
             ("today", today.to_string()),
             ("day", today.to_string()),
             ("amount", amount(100).to_string()),
-            ("product", json!({"name": "Loan", "currency": "CNY", "kind": term_loan_product()}).to_string()),
+            (
+                "product",
+                json!({"name": "Loan", "currency": "CNY", "kind": term_loan_product()}).to_string(),
+            ),
             ("member", "0001".into()),
             ("officer", "qian".into()),
             ("code", "personal-loan.test".into()),
@@ -65,10 +80,25 @@ impl Fixture {
         ]);
         let loan = json!({"product": "personal-loan.test", "amount": large, "method": "bullet", "months": 1});
         for (name, action, field, body) in [
-            ("posting", "deposits", "posting", json!({"amount": amount(1)})),
-            ("item", "suspense", "posting", json!({"amount": amount(1), "text": "found"})),
+            (
+                "posting",
+                "deposits",
+                "posting",
+                json!({"amount": amount(1)}),
+            ),
+            (
+                "item",
+                "suspense",
+                "posting",
+                json!({"amount": amount(1), "text": "found"}),
+            ),
             ("hold", "holds", "hold", json!({"amount": amount(100)})),
-            ("notice", "time-deposits", "account", json!({"product": "notice.test", "amount": large})),
+            (
+                "notice",
+                "time-deposits",
+                "account",
+                json!({"product": "notice.test", "amount": large}),
+            ),
             (
                 "credit",
                 "credit-lines",
@@ -77,30 +107,63 @@ impl Fixture {
             ),
             ("loan", "loans", "account", loan),
         ] {
-            values
-                .insert(name, world.post(&format!("{path}/{action}"), &fresh_key(), body).await.text(field));
+            values.insert(
+                name,
+                world
+                    .post(&format!("{path}/{action}"), &fresh_key(), body)
+                    .await
+                    .text(field),
+            );
         }
-        let xml = file("$KEY", vec![instruction("i", &account, today, vec![transfer(0, &other, 1)])]);
-        let lines = include_str!("endpoints.txt").lines().filter(|line| !line.starts_with('#'));
+        let xml = file(
+            "$KEY",
+            vec![instruction(
+                "i",
+                &account,
+                today,
+                vec![transfer(0, &other, 1)],
+            )],
+        );
+        let lines = include_str!("endpoints.txt")
+            .lines()
+            .filter(|line| !line.starts_with('#'));
         let endpoints = lines
             .map(|line| {
                 let words: Vec<&str> = line.split_whitespace().collect();
                 let (route, account) = words[2].split_once('@').unwrap_or((words[2], "account"));
-                let text = values.iter().fold(words[3..].join(" "), |text, (name, value)| {
-                    text.replace(&format!("${}", name.to_uppercase()), value)
-                });
+                let text = values
+                    .iter()
+                    .fold(words[3..].join(" "), |text, (name, value)| {
+                        text.replace(&format!("${}", name.to_uppercase()), value)
+                    });
                 let input = match text.as_str() {
                     _ if route.ends_with("pain.001") => json!(xml),
                     _ if route.ends_with("pacs.008") => {
-                        json!(incoming_payment("$KEY", today, &values["account"], "Li Bing"))
+                        json!(incoming_payment(
+                            "$KEY",
+                            today,
+                            &values["account"],
+                            "Li Bing"
+                        ))
                     }
                     "" => json!({}),
                     text => serde_json::from_str(text).unwrap(),
                 };
-                Endpoint { allowed: words[0], method: words[1], route, account, input }
+                Endpoint {
+                    allowed: words[0],
+                    method: words[1],
+                    route,
+                    account,
+                    input,
+                }
             })
             .collect();
-        Self { document: world.get("/openapi.json").await.body, world, values, endpoints }
+        Self {
+            document: world.get("/openapi.json").await.body,
+            world,
+            values,
+            endpoints,
+        }
     }
 
     fn operation(&self, endpoint: &Endpoint) -> &Value {
@@ -108,29 +171,56 @@ impl Fixture {
     }
 
     /// Sends a request to `route` and returns the status and the body. For a bulk request, the status is its transfer's.
-    async fn call(&self, token: &str, endpoint: &Endpoint, route: &str, input: &Value) -> (u16, String) {
-        let name = if route.contains("/table") { "holidays" } else { "usd" };
-        let path = route.replace("{account}", &self.values[endpoint.account]).replace("{name}", name);
-        let path =
-            self.values.iter().fold(path, |path, (name, value)| path.replace(&format!("{{{name}}}"), value));
+    async fn call(
+        &self,
+        token: &str,
+        endpoint: &Endpoint,
+        route: &str,
+        input: &Value,
+    ) -> (u16, String) {
+        let name = if route.contains("/table") {
+            "holidays"
+        } else {
+            "usd"
+        };
+        let path = route
+            .replace("{account}", &self.values[endpoint.account])
+            .replace("{name}", name);
+        let path = self.values.iter().fold(path, |path, (name, value)| {
+            path.replace(&format!("{{{name}}}"), value)
+        });
         let (caller, key) = (self.world.gateway.with_token(token), fresh_key());
         wait_for("the unit serves", || async {
             let request = if endpoint.method == "GET" {
                 let mut url = reqwest::Url::parse("http://bank").unwrap();
                 url.query_pairs_mut().extend_pairs(
-                    input.as_object().unwrap().iter().map(|(name, value)| (name, plain(value))),
+                    input
+                        .as_object()
+                        .unwrap()
+                        .iter()
+                        .map(|(name, value)| (name, plain(value))),
                 );
                 caller.request("GET", &format!("{path}?{}", url.query().unwrap()))
             } else {
-                caller.request(endpoint.method, &path).body(plain(input).replace("$KEY", &key[..30]))
+                caller
+                    .request(endpoint.method, &path)
+                    .body(plain(input).replace("$KEY", &key[..30]))
             };
-            let response = request.header("idempotency-key", &key).send().await.unwrap();
+            let response = request
+                .header("idempotency-key", &key)
+                .send()
+                .await
+                .unwrap();
             let status = response.status().as_u16();
-            assert_eq!(status == 401, response.headers().contains_key("www-authenticate"));
+            assert_eq!(
+                status == 401,
+                response.headers().contains_key("www-authenticate")
+            );
             let text = response.text().await.unwrap();
             let body: Value = serde_json::from_str(&text).unwrap_or_default();
-            let status =
-                body["outcomes"][0]["status"].as_u64().map_or(status, |inner| inner.try_into().unwrap());
+            let status = body["outcomes"][0]["status"]
+                .as_u64()
+                .map_or(status, |inner| inner.try_into().unwrap());
             (status != 503).then_some((status, text))
         })
         .await
@@ -138,7 +228,9 @@ impl Fixture {
 }
 
 fn plain(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+    value
+        .as_str()
+        .map_or_else(|| value.to_string(), str::to_owned)
 }
 
 #[tokio::test]
@@ -146,12 +238,23 @@ async fn enforces_authorization_matrix() {
     let fixture = Fixture::new().await;
     let mut documented = BTreeSet::new();
     for (route, item) in fixture.document["paths"].as_object().unwrap() {
-        documented
-            .extend(item.as_object().unwrap().keys().map(|method| (method.to_uppercase(), route.as_str())));
+        documented.extend(
+            item.as_object()
+                .unwrap()
+                .keys()
+                .map(|method| (method.to_uppercase(), route.as_str())),
+        );
     }
-    let expected = fixture.endpoints.iter().map(|one| (one.method.to_owned(), one.route)).collect();
+    let expected = fixture
+        .endpoints
+        .iter()
+        .map(|one| (one.method.to_owned(), one.route))
+        .collect();
     let unmatched: Vec<_> = documented.symmetric_difference(&expected).collect();
-    assert!(unmatched.is_empty(), "endpoints.txt needs one line for each operation: {unmatched:?}");
+    assert!(
+        unmatched.is_empty(),
+        "endpoints.txt needs one line for each operation: {unmatched:?}"
+    );
 
     let customer = fixture.values["customer"].as_str();
     let principals = [
@@ -167,7 +270,8 @@ async fn enforces_authorization_matrix() {
         ('O', "officer", "0000", "gu"),
         ('M', "channel", "0000", "gu"),
     ];
-    let claims = json!({"principal_type": "channel", "member": "0000", "sub": "a", "scope": tokens::SCOPES});
+    let claims =
+        json!({"principal_type": "channel", "member": "0000", "sub": "a", "scope": tokens::SCOPES});
     let invalid = [
         String::new(),
         TestIssuer::default().sign(&claims),
@@ -177,9 +281,13 @@ async fn enforces_authorization_matrix() {
     ];
     let mut failures = Vec::new();
     for endpoint in &fixture.endpoints {
-        let scope = fixture.operation(endpoint)["security"][0]["bearer"][0].as_str().unwrap();
-        let mut cases: Vec<(char, String, &[u16])> =
-            invalid.iter().map(|token| ('-', token.clone(), &[401][..])).collect();
+        let scope = fixture.operation(endpoint)["security"][0]["bearer"][0]
+            .as_str()
+            .unwrap();
+        let mut cases: Vec<(char, String, &[u16])> = invalid
+            .iter()
+            .map(|token| ('-', token.clone(), &[401][..]))
+            .collect();
         for (letter, kind, member, subject) in principals {
             let token = tokens::token(kind, member, subject);
             if endpoint.allowed.contains(letter) {
@@ -195,9 +303,14 @@ async fn enforces_authorization_matrix() {
             }
         }
         for (letter, token, statuses) in cases {
-            let (status, body) = fixture.call(&token, endpoint, endpoint.route, &endpoint.input).await;
+            let (status, body) = fixture
+                .call(&token, endpoint, endpoint.route, &endpoint.input)
+                .await;
             if !statuses.contains(&status) {
-                failures.push(format!("{letter} {} {}: {status} {body}", endpoint.method, endpoint.route));
+                failures.push(format!(
+                    "{letter} {} {}: {status} {body}",
+                    endpoint.method, endpoint.route
+                ));
             }
         }
     }
@@ -206,9 +319,27 @@ async fn enforces_authorization_matrix() {
 
 /// Hostile replacements for a value; for `null`, those of every type.
 fn hostile(valid: &Value) -> Vec<Value> {
-    let numbers = json!([i64::MIN, i64::MAX, u64::MAX, u32::MAX, i32::MAX, u16::MAX, 1e300, -1, 0]);
-    let texts =
-        json!(["a\0", "", " ", "\u{ffff}\n", "堰".repeat(6), "9".repeat(3_000), "99999999999999999%", "-1"]);
+    let numbers = json!([
+        i64::MIN,
+        i64::MAX,
+        u64::MAX,
+        u32::MAX,
+        i32::MAX,
+        u16::MAX,
+        1e300,
+        -1,
+        0
+    ]);
+    let texts = json!([
+        "a\0",
+        "",
+        " ",
+        "\u{ffff}\n",
+        "堰".repeat(6),
+        "9".repeat(3_000),
+        "99999999999999999%",
+        "-1"
+    ]);
     let dates = json!([
         "-009999-01-01",
         "0000-01-01",
@@ -223,7 +354,9 @@ fn hostile(valid: &Value) -> Vec<Value> {
         Value::Null => vec![numbers, texts, dates],
         _ => vec![json!([null, [], {"\0": "\0"}])],
     };
-    sets.iter().flat_map(|set| set.as_array().unwrap().clone()).collect()
+    sets.iter()
+        .flat_map(|set| set.as_array().unwrap().clone())
+        .collect()
 }
 
 /// Copies of a JSON value, each with one field at any depth replaced by one of its `replacements`.
@@ -236,7 +369,10 @@ fn mutations(valid: &Value, replacements: fn(&Value) -> Vec<Value>) -> Vec<Value
     let mut all = Vec::new();
     for pointer in pointers {
         let field = valid.pointer(&pointer).unwrap();
-        for replacement in replacements(field).into_iter().chain(mutations(field, replacements)) {
+        for replacement in replacements(field)
+            .into_iter()
+            .chain(mutations(field, replacements))
+        {
             let mut copy = valid.clone();
             *copy.pointer_mut(&pointer).unwrap() = replacement;
             all.push(copy);
@@ -247,7 +383,9 @@ fn mutations(valid: &Value, replacements: fn(&Value) -> Vec<Value>) -> Vec<Value
 
 /// Copies of an XML document, each with the text of one element replaced.
 fn xml_mutations(xml: &str) -> Vec<Value> {
-    let elements = xml.match_indices("</").map(|(end, _)| (xml[..end].rfind('>').unwrap() + 1, end));
+    let elements = xml
+        .match_indices("</")
+        .map(|(end, _)| (xml[..end].rfind('>').unwrap() + 1, end));
     let leaves = elements.filter(|(start, end)| !xml[*start..*end].trim().is_empty());
     let texts = [
         "\0",
@@ -260,30 +398,48 @@ fn xml_mutations(xml: &str) -> Vec<Value> {
         "9999-12-31T23:59:59-14:00",
     ];
     leaves
-        .flat_map(|(start, end)| texts.map(|text| json!([&xml[..start], text, &xml[end..]].concat())))
+        .flat_map(|(start, end)| {
+            texts.map(|text| json!([&xml[..start], text, &xml[end..]].concat()))
+        })
         .collect()
 }
 
 /// Routes and inputs with one hostile path parameter, query parameter or body field each.
 fn hostile_requests(fixture: &Fixture, endpoint: &Endpoint) -> Vec<(String, Value)> {
     let (operation, route) = (fixture.operation(endpoint), endpoint.route);
-    if let Some(schema) = operation["requestBody"]["content"]["application/json"]["schema"]["$ref"].as_str() {
+    if let Some(schema) =
+        operation["requestBody"]["content"]["application/json"]["schema"]["$ref"].as_str()
+    {
         let fields = fixture.document.pointer(&schema[1..]).unwrap()["properties"].as_object();
         for (name, _) in fields.into_iter().flatten() {
-            assert!(endpoint.input.get(name).is_some(), "endpoints.txt: {route} lacks the field {name}");
+            assert!(
+                endpoint.input.get(name).is_some(),
+                "endpoints.txt: {route} lacks the field {name}"
+            );
         }
     }
-    let inputs = endpoint.input.as_str().map_or_else(|| mutations(&endpoint.input, hostile), xml_mutations);
-    let mut requests: Vec<_> = inputs.into_iter().map(|input| (route.to_owned(), input)).collect();
+    let inputs = endpoint
+        .input
+        .as_str()
+        .map_or_else(|| mutations(&endpoint.input, hostile), xml_mutations);
+    let mut requests: Vec<_> = inputs
+        .into_iter()
+        .map(|input| (route.to_owned(), input))
+        .collect();
     for parameter in operation["parameters"].as_array().into_iter().flatten() {
         let name = parameter["name"].as_str().unwrap();
         if parameter["in"] == "path" {
             for text in ["%00", "99999999999999999999", "-009999-01-01", "9999-12-31"] {
-                requests.push((route.replace(&format!("{{{name}}}"), text), endpoint.input.clone()));
+                requests.push((
+                    route.replace(&format!("{{{name}}}"), text),
+                    endpoint.input.clone(),
+                ));
             }
         } else if parameter["in"] == "query" && endpoint.input.get(name).is_none() {
             requests.extend(
-                hostile(&Value::Null).into_iter().map(|value| (route.to_owned(), json!({name: value}))),
+                hostile(&Value::Null)
+                    .into_iter()
+                    .map(|value| (route.to_owned(), json!({name: value}))),
             );
         }
     }
@@ -296,17 +452,28 @@ async fn hostile_input_never_causes_5xx() {
     let fixture = Fixture::new().await;
     let mut failures = Vec::new();
     // Reads come last, so that they also meet the hostile values that were stored.
-    let (reads, writes): (Vec<_>, Vec<_>) = fixture.endpoints.iter().partition(|one| one.method == "GET");
+    let (reads, writes): (Vec<_>, Vec<_>) = fixture
+        .endpoints
+        .iter()
+        .partition(|one| one.method == "GET");
     for endpoint in writes.into_iter().chain(reads) {
         let mut requests = hostile_requests(&fixture, endpoint);
         requests.push((endpoint.route.to_owned(), endpoint.input.clone()));
         // An officer's order takes another path than a channel's: it is checked against limits and stored.
-        let officer = token_of(if endpoint.allowed.contains('o') { "sun" } else { "gu" });
+        let officer = token_of(if endpoint.allowed.contains('o') {
+            "sun"
+        } else {
+            "gu"
+        });
         for (route, input) in requests {
             for token in [&officer, &*tokens::DEFAULT] {
                 let (status, _) = fixture.call(token, endpoint, &route, &input).await;
                 if status >= 500 || status == 401 {
-                    failures.push(format!("{status} {} {route} {:.400}", endpoint.method, input.to_string()));
+                    failures.push(format!(
+                        "{status} {} {route} {:.400}",
+                        endpoint.method,
+                        input.to_string()
+                    ));
                 }
             }
         }
@@ -314,7 +481,9 @@ async fn hostile_input_never_causes_5xx() {
     // A payment file reports a failed transfer inside a 200 response; only the log shows the defect.
     let log = fixture.world.units[0].bank.log();
     failures.extend(
-        log.lines().filter(|line| line.contains("defect") || line.contains("panicked")).map(str::to_owned),
+        log.lines()
+            .filter(|line| line.contains("defect") || line.contains("panicked"))
+            .map(str::to_owned),
     );
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
@@ -329,8 +498,11 @@ fn mistyped_inputs(input: &Value) -> Vec<Value> {
             Vec::from_iter((field.is_string() || field.is_null()).then(|| json!(MISTYPED)))
         });
     };
-    let ids = xml.match_indices("</Id>").map(|(end, _)| (xml[..end].rfind('>').unwrap() + 1, end));
-    ids.map(|(start, end)| json!([&xml[..start], MISTYPED, &xml[end..]].concat())).collect()
+    let ids = xml
+        .match_indices("</Id>")
+        .map(|(end, _)| (xml[..end].rfind('>').unwrap() + 1, end));
+    ids.map(|(start, end)| json!([&xml[..start], MISTYPED, &xml[end..]].concat()))
+        .collect()
 }
 
 /// Finds the fields that take an account number by their complaint about a check digit, so a new one is found too.
@@ -342,7 +514,11 @@ async fn every_account_number_field_resolves_legacy_numbers() {
     let mut found = Vec::new();
 
     for endpoint in &fixture.endpoints {
-        let token = if endpoint.allowed.contains('M') { tokens::DEFAULT.clone() } else { token_of("sun") };
+        let token = if endpoint.allowed.contains('M') {
+            tokens::DEFAULT.clone()
+        } else {
+            token_of("sun")
+        };
         for input in mistyped_inputs(&endpoint.input) {
             let (_, response) = fixture.call(&token, endpoint, endpoint.route, &input).await;
             if !response.contains("check digit of the account number") {
@@ -353,10 +529,18 @@ async fn every_account_number_field_resolves_legacy_numbers() {
             world.set_alias(&alias, &payee, "live").await;
             let input = serde_json::from_str(&input.to_string().replace(MISTYPED, &alias)).unwrap();
             let (status, response) = fixture.call(&token, endpoint, endpoint.route, &input).await;
-            let is_unknown =
-                ["18 digits", "account.not_found", "RJCT"].iter().any(|error| response.contains(error));
-            assert!(status < 500 && !is_unknown, "{} {input}: {response}", endpoint.route);
-            wait_for("the lookup", || async { world.gateway.has_resolved(&alias).then_some(()) }).await;
+            let is_unknown = ["18 digits", "account.not_found", "RJCT"]
+                .iter()
+                .any(|error| response.contains(error));
+            assert!(
+                status < 500 && !is_unknown,
+                "{} {input}: {response}",
+                endpoint.route
+            );
+            wait_for("the lookup", || async {
+                world.gateway.has_resolved(&alias).then_some(())
+            })
+            .await;
             found.push(endpoint.route.rsplit('/').next().unwrap());
         }
     }

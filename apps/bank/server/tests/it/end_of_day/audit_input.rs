@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_bank::{AUDIT_ENTRIES_QUERY, AUDIT_SNAPSHOT_QUERIES, AuditExtract};
 use dujiang_bank_auditor::input::{
-    AuditInput, ClearingOutcome, ClearingRecord, DayCount, Deposit, DepositTerms, Fixing, Interbank, Loan,
-    Method, PaymentDirection, Product, RateRef, Receivables, Remainder, Term, Tier, TimeDeposit,
+    AuditInput, ClearingOutcome, ClearingRecord, DayCount, Deposit, DepositTerms, Fixing,
+    Interbank, Loan, Method, PaymentDirection, Product, RateRef, Receivables, Remainder, Term,
+    Tier, TimeDeposit,
 };
 use jiff::civil::date;
 use serde_json::{Value, json};
@@ -23,7 +24,10 @@ async fn read(admin: &Client) -> AuditInput {
     }
     let mut audited = AuditExtract::from_snapshot(&snapshot).unwrap();
     let through = audited.input.closed_through;
-    let closed = admin.query(AUDIT_ENTRIES_QUERY, &[&through, &0_i64, &i64::MAX]).await.unwrap();
+    let closed = admin
+        .query(AUDIT_ENTRIES_QUERY, &[&through, &0_i64, &i64::MAX])
+        .await
+        .unwrap();
     audited.add(&closed).unwrap();
     audited.input
 }
@@ -33,20 +37,34 @@ pub(super) async fn assert_terms_match(admin: &Client, expected: &AuditInput) {
     let actual = read(admin).await.accounts;
     assert_eq!(actual.len(), expected.accounts.len());
     for expected in &expected.accounts {
-        let actual = actual.iter().find(|actual| actual.account == expected.account).unwrap();
-        assert_eq!(actual.product, expected.product, "{} as the tables have it", expected.account);
+        let actual = actual
+            .iter()
+            .find(|actual| actual.account == expected.account)
+            .unwrap();
+        assert_eq!(
+            actual.product, expected.product,
+            "{} as the tables have it",
+            expected.account
+        );
     }
 }
 
 /// Loads a consistent snapshot and substitutes the tests' contract terms.
 pub(crate) async fn load(admin: &Client) -> AuditInput {
-    admin.batch_execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY").await.unwrap();
+    admin
+        .batch_execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
+        .await
+        .unwrap();
     let mut input = read(admin).await;
     let contracts = contract_terms(admin).await;
     for account in &mut input.accounts {
         let own = &contracts[&account.account];
         if matches!(own, Product::Deposit(_)) {
-            assert_eq!(account.product, *own, "{} as the catalog has it", account.account);
+            assert_eq!(
+                account.product, *own,
+                "{} as the catalog has it",
+                account.account
+            );
         }
         account.product = own.clone();
     }
@@ -55,12 +73,26 @@ pub(crate) async fn load(admin: &Client) -> AuditInput {
     let restricted = "
         SELECT account FROM accounts WHERE held_minor > 0 OR blocks > 0 OR state = 'dormant'
         UNION SELECT account FROM account_blocks UNION SELECT account FROM holds";
-    let restricted = admin.query(restricted, &[]).await.unwrap().iter().map(|row| row.get(0)).collect();
+    let restricted = admin
+        .query(restricted, &[])
+        .await
+        .unwrap()
+        .iter()
+        .map(|row| row.get(0))
+        .collect();
     let dormant = input.receivables.take().unwrap().dormant;
-    input.receivables =
-        Some(Receivables { code: "122102".into(), restricted, dormant, income_complete: true });
+    input.receivables = Some(Receivables {
+        code: "122102".into(),
+        restricted,
+        dormant,
+        income_complete: true,
+    });
     let records = clearing_records(admin, &contracts.keys().map(String::as_str).collect()).await;
-    input.interbank = Some(Interbank { in_transit: "300104".into(), nostro: "100302".into(), records });
+    input.interbank = Some(Interbank {
+        in_transit: "300104".into(),
+        nostro: "100302".into(),
+        records,
+    });
     admin.batch_execute("COMMIT").await.unwrap();
     input
 }
@@ -91,7 +123,8 @@ async fn contract_terms(admin: &Client) -> BTreeMap<String, Product> {
 
 /// Derives the clearing simulator's records, whose outcomes depend on the payee account.
 async fn clearing_records(admin: &Client, ours: &BTreeSet<&str>) -> Vec<ClearingRecord> {
-    let sql = "SELECT posting::text, to_account, amount_minor FROM postings WHERE kind = 'payment_out'";
+    let sql =
+        "SELECT posting::text, to_account, amount_minor FROM postings WHERE kind = 'payment_out'";
     let mut records = Vec::new();
     for row in admin.query(sql, &[]).await.unwrap() {
         let (payment, payee, minor): (String, String, i64) = (row.get(0), row.get(1), row.get(2));
@@ -103,11 +136,25 @@ async fn clearing_records(admin: &Client, ours: &BTreeSet<&str>) -> Vec<Clearing
             _ => ClearingOutcome::Settled,
         };
         if let Some(to) = back {
-            let end = if ours.contains(to) { ClearingOutcome::Settled } else { ClearingOutcome::Rejected };
+            let end = if ours.contains(to) {
+                ClearingOutcome::Settled
+            } else {
+                ClearingOutcome::Rejected
+            };
             let payment = format!("B{}", payment.replace('-', ""));
-            records.push(ClearingRecord { payment, direction: PaymentDirection::In, minor, outcome: end });
+            records.push(ClearingRecord {
+                payment,
+                direction: PaymentDirection::In,
+                minor,
+                outcome: end,
+            });
         }
-        records.push(ClearingRecord { payment, direction: PaymentDirection::Out, minor, outcome: end });
+        records.push(ClearingRecord {
+            payment,
+            direction: PaymentDirection::Out,
+            minor,
+            outcome: end,
+        });
     }
     records
 }
@@ -116,7 +163,9 @@ async fn clearing_records(admin: &Client, ours: &BTreeSet<&str>) -> Vec<Clearing
 fn time_deposit(held: &Value) -> TimeDeposit {
     let fixed = |rate: &str| RateRef::Fixed(rate.into());
     let at_notice = held["type"] == "notice";
-    let months = held["deposit"]["months"].as_u64().map(|months| months.try_into().unwrap());
+    let months = held["deposit"]["months"]
+        .as_u64()
+        .map(|months| months.try_into().unwrap());
     TimeDeposit {
         accrued: "223102".into(),
         rate: fixed(if at_notice { "1.35%" } else { "1.2%" }),
@@ -163,10 +212,17 @@ fn terms(product: &str) -> DepositTerms {
     let (rate, fixing, days) = match product {
         "personal-current" => (posted("current"), Fixing::SettlementDay, DayCount::Act360),
         "company-current" => (posted("current"), Fixing::EachDay, DayCount::Act360),
-        _ => (RateRef::Fixed("0.72%".into()), Fixing::EachDay, DayCount::ThirtyE360),
+        _ => (
+            RateRef::Fixed("0.72%".into()),
+            Fixing::EachDay,
+            DayCount::ThirtyE360,
+        ),
     };
     DepositTerms {
-        tiers: vec![Tier { from_minor: 0, rate }],
+        tiers: vec![Tier {
+            from_minor: 0,
+            rate,
+        }],
         marginal: false,
         fixing,
         days,
@@ -174,13 +230,19 @@ fn terms(product: &str) -> DepositTerms {
         settles_on: 20,
         compounds: !product.ends_with("elsewhere"),
         whole_units: product != "company-current",
-        remainder: if product.ends_with("known") { Remainder::Dropped } else { Remainder::Carried },
+        remainder: if product.ends_with("known") {
+            Remainder::Dropped
+        } else {
+            Remainder::Carried
+        },
         tax: match product {
             "personal-current" => Some(posted("tax_on_savings")),
             "company-current" => None,
             _ => Some(RateRef::Fixed("20%".into())),
         },
-        overdraft: ["personal-current", "company-current"].contains(&product).then(|| posted("overdraft")),
+        overdraft: ["personal-current", "company-current"]
+            .contains(&product)
+            .then(|| posted("overdraft")),
     }
 }
 
@@ -191,21 +253,43 @@ async fn audit_command_detects_tampering() {
     let first = date(2026, 3, 20);
     let teller = Teller::new(&admin, first).await;
     let accounts = teller.open_accounts(7).await;
-    teller.pay(&[(accounts[0].as_str(), 50_000_000, 0), (accounts[1].as_str(), 50_000_000, 0)]).await;
+    teller
+        .pay(&[
+            (accounts[0].as_str(), 50_000_000, 0),
+            (accounts[1].as_str(), 50_000_000, 0),
+        ])
+        .await;
     for day in [first, first.tomorrow().unwrap()] {
-        assert_eq!(world.transfer(&fresh_key(), &accounts[0], &accounts[5], 700).await.status, 201);
+        assert_eq!(
+            world
+                .transfer(&fresh_key(), &accounts[0], &accounts[5], 700)
+                .await
+                .status,
+            201
+        );
         let other = world.account(1, 0, 0).await;
-        let sent = world.transfer(&fresh_key(), &accounts[1], &other, 300).await;
-        world.await_state(&accounts[1], &sent.text("posting"), "completed").await;
+        let sent = world
+            .transfer(&fresh_key(), &accounts[1], &other, 300)
+            .await;
+        world
+            .await_state(&accounts[1], &sent.text("posting"), "completed")
+            .await;
         cut_off(&world, day).await;
         await_closed(&world, day).await;
     }
     let (code, output) = world.units[0].bank.audit().await;
     let unit = &output["unit-1"];
-    assert_eq!((code, &unit["findings"], &unit["skipped"]), (Some(0), &json!([]), &json!({})), "{output}");
+    assert_eq!(
+        (code, &unit["findings"], &unit["skipped"]),
+        (Some(0), &json!([]), &json!({})),
+        "{output}"
+    );
     assert_eq!(unit["closed_through"], "2026-03-21");
     let coverage = &unit["coverage"];
-    assert!(coverage["settlements"].as_u64() >= Some(2) && coverage["lines"].as_u64() > Some(6), "{output}");
+    assert!(
+        coverage["settlements"].as_u64() >= Some(2) && coverage["lines"].as_u64() > Some(6),
+        "{output}"
+    );
 
     // A superuser modifies a balance.
     let sql = format!(
@@ -215,7 +299,11 @@ async fn audit_command_detects_tampering() {
     );
     admin.batch_execute(&sql).await.unwrap();
     let (code, output) = world.units[0].bank.audit().await;
-    assert_eq!((code, &output["unit-1"]["counts"]), (Some(1), &json!({"balance": 1})), "{output}");
+    assert_eq!(
+        (code, &output["unit-1"]["counts"]),
+        (Some(1), &json!({"balance": 1})),
+        "{output}"
+    );
 }
 
 /// Covers a timely, a prepaid and a defaulted loan, an early withdrawal and an exercised notice.
@@ -228,10 +316,22 @@ async fn audit_command_recomputes_loans_and_time_deposits() {
     let accounts = teller.open_accounts(4).await;
     let (good, late) = (accounts[0].as_str(), accounts[3].as_str());
     teller.pay(&[(good, 50_000_000, 0)]).await;
-    launch_product(&world, "personal-loan.test", first, lending::term_loan_product()).await;
+    launch_product(
+        &world,
+        "personal-loan.test",
+        first,
+        lending::term_loan_product(),
+    )
+    .await;
     time_deposits::launch_time_products(&world, first).await;
     let post = async |account: &str, action: &str, body: Value| {
-        let result = world.post(&format!("/v1/accounts/{account}/{action}"), &fresh_key(), body).await;
+        let result = world
+            .post(
+                &format!("/v1/accounts/{account}/{action}"),
+                &fresh_key(),
+                body,
+            )
+            .await;
         assert_eq!(result.status, 201, "{action}: {result:?}");
         result
     };
@@ -249,17 +349,35 @@ async fn audit_command_recomputes_loans_and_time_deposits() {
     let notice = post(good, "time-deposits", notice).await.text("account");
 
     until_open(&world, &admin, date(2026, 2, 3)).await;
-    post(&early, "early-repayments", json!({"principal": amount(500_000)})).await;
+    post(
+        &early,
+        "early-repayments",
+        json!({"principal": amount(500_000)}),
+    )
+    .await;
     post(&term, "withdrawals", json!({"amount": amount(4_000_000)})).await;
-    post(&notice, "notice", json!({"amount": amount(5_000_000), "on": "2026-02-10"})).await;
+    post(
+        &notice,
+        "notice",
+        json!({"amount": amount(5_000_000), "on": "2026-02-10"}),
+    )
+    .await;
     until_open(&world, &admin, date(2026, 2, 10)).await;
     post(&notice, "withdrawals", json!({"amount": amount(5_000_000)})).await;
     until_open(&world, &admin, date(2026, 2, 17)).await;
     let (code, output) = world.units[0].bank.audit().await;
     let unit = &output["unit-1"];
-    assert_eq!((code, &unit["findings"], &unit["skipped"]), (Some(0), &json!([]), &json!({})), "{output}");
+    assert_eq!(
+        (code, &unit["findings"], &unit["skipped"]),
+        (Some(0), &json!([]), &json!({})),
+        "{output}"
+    );
     let coverage = &unit["coverage"];
-    assert_eq!((&coverage["loans"], &coverage["time_deposits"]), (&json!(3), &json!(2)), "{output}");
+    assert_eq!(
+        (&coverage["loans"], &coverage["time_deposits"]),
+        (&json!(3), &json!(2)),
+        "{output}"
+    );
 
     // A superuser lowers a penalty factor and inflates an interest payment.
     let factor = format!(
@@ -268,12 +386,19 @@ async fn audit_command_recomputes_loans_and_time_deposits() {
     );
     admin.batch_execute(&factor).await.unwrap();
     let (code, output) = world.units[0].bank.audit().await;
-    assert_eq!((code, &output["unit-1"]["counts"]), (Some(1), &json!({"ledger.agreements": 1})), "{output}");
+    assert_eq!(
+        (code, &output["unit-1"]["counts"]),
+        (Some(1), &json!({"ledger.agreements": 1})),
+        "{output}"
+    );
     let interest = format!(
         "UPDATE entries SET amount_minor = entries.amount_minor + sign(entries.amount_minor)::bigint FROM postings
         WHERE postings.posting = entries.posting AND kind = 'interest' AND postings.account = '{term}'"
     );
     admin.batch_execute(&interest).await.unwrap();
     let (_, output) = world.units[0].bank.audit().await;
-    assert_eq!(output["unit-1"]["counts"]["time_deposit.interest"], 1, "{output}");
+    assert_eq!(
+        output["unit-1"]["counts"]["time_deposit.interest"], 1,
+        "{output}"
+    );
 }

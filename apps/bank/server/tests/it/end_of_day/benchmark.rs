@@ -37,36 +37,52 @@ impl Load {
         let done = Arc::new(AtomicU64::new(0));
         let client = |n: usize| {
             let (caller, done) = (caller.clone(), Arc::clone(&done));
-            let accounts: Vec<String> = accounts.iter().skip(n).step_by(CLIENTS).take(500).cloned().collect();
+            let accounts: Vec<String> = accounts
+                .iter()
+                .skip(n)
+                .step_by(CLIENTS)
+                .take(500)
+                .cloned()
+                .collect();
             tokio::spawn(async move {
                 let mut ticks = pause.map(tokio::time::interval);
                 for at in 0_usize.. {
                     if let Some(ticks) = &mut ticks {
                         ticks.tick().await;
                     }
-                    let (from, to) =
-                        (&accounts[at % accounts.len()], &accounts[(at * 7 + 1) % accounts.len()]);
+                    let (from, to) = (
+                        &accounts[at % accounts.len()],
+                        &accounts[(at * 7 + 1) % accounts.len()],
+                    );
                     let body = json!({"to": to, "amount": amount(1)}).to_string();
                     let path = format!("/v1/accounts/{from}/transfers");
-                    let response = caller.call("POST", &path, Some(&fresh_key()), Some(body)).await;
+                    let response = caller
+                        .call("POST", &path, Some(&fresh_key()), Some(body))
+                        .await;
                     done.fetch_add(u64::from(response.status == 201), Ordering::Relaxed);
                 }
             })
         };
-        Self { tasks: (0..CLIENTS).map(client).collect(), done }
+        Self {
+            tasks: (0..CLIENTS).map(client).collect(),
+            done,
+        }
     }
 
     /// Stops the load and returns transfers per second.
     fn end(self, since: Instant) -> f64 {
         self.tasks.iter().for_each(tokio::task::JoinHandle::abort);
-        f64::from(u32::try_from(self.done.load(Ordering::Relaxed)).unwrap()) / since.elapsed().as_secs_f64()
+        f64::from(u32::try_from(self.done.load(Ordering::Relaxed)).unwrap())
+            / since.elapsed().as_secs_f64()
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "bench: make bench-end-of-day"]
 async fn million_accounts() {
-    let accounts = std::env::var("ACCOUNTS").ok().map_or(ACCOUNTS, |text| text.parse().unwrap());
+    let accounts = std::env::var("ACCOUNTS")
+        .ok()
+        .map_or(ACCOUNTS, |text| text.parse().unwrap());
     let mut world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;
     for setting in TUNED {
@@ -79,7 +95,10 @@ async fn million_accounts() {
     let teller = Teller::new(&admin, date(2026, 4, 1)).await;
     let numbers = teller.open_accounts(accounts).await;
     for some in numbers.chunks(20_000) {
-        let cash: Vec<_> = some.iter().map(|account| (account.as_str(), 1_000_000, 0)).collect();
+        let cash: Vec<_> = some
+            .iter()
+            .map(|account| (account.as_str(), 1_000_000, 0))
+            .collect();
         teller.pay(&cash).await;
     }
     admin.batch_execute("VACUUM ANALYZE").await.unwrap();
@@ -111,7 +130,10 @@ async fn million_accounts() {
 async fn closed_after(world: &World, day: jiff::civil::Date) -> f64 {
     let since = Instant::now();
     cut_off(world, day).await;
-    let path = format!("/v1/accounts/{}/business-day", super::routing_account(world));
+    let path = format!(
+        "/v1/accounts/{}/business-day",
+        super::routing_account(world)
+    );
     while world.get(&path).await.body["closed"] != json!(day) {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

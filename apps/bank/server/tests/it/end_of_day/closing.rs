@@ -20,11 +20,16 @@ async fn closure_settles_interest_during_end_of_day() {
     let customer = world.gateway.customer_of("unit-1");
     let name = json!({"name": "Li Bing"}).to_string();
     let path = format!("/v1/customers/{customer}");
-    world.gateway.call("PUT", &path, Some(&fresh_key()), Some(name)).await;
+    world
+        .gateway
+        .call("PUT", &path, Some(&fresh_key()), Some(name))
+        .await;
     let payee = &accounts[9];
     let open = async |product: &str, to: Option<&str>| {
         let body = json!({"currency": "CNY", "product": product, "interest_to": to});
-        world.post(&format!("{path}/accounts"), &fresh_key(), body).await
+        world
+            .post(&format!("{path}/accounts"), &fresh_key(), body)
+            .await
     };
     let missing = world.gateway.missing_account_of("unit-1");
     for (product, to) in [
@@ -32,7 +37,11 @@ async fn closure_settles_interest_during_end_of_day() {
         (PRODUCTS[0].0, Some(payee.as_str())),
         (PRODUCTS[3].0, Some(missing.as_str())),
     ] {
-        assert_eq!(open(product, to).await.brief(), (422, "product.not_offered"), "{product} {to:?}");
+        assert_eq!(
+            open(product, to).await.brief(),
+            (422, "product.not_offered"),
+            "{product} {to:?}"
+        );
     }
     let elsewhere = open(PRODUCTS[3].0, Some(payee)).await;
     assert_eq!(elsewhere.status, 201, "{elsewhere:?}");
@@ -42,12 +51,23 @@ async fn closure_settles_interest_during_end_of_day() {
     // Balances go to an interest-bearing account at another member.
     let to = json!({"step": "close", "to": accounts[7]});
     let close = async |account: &str| {
-        let closed = world.post(&format!("/v1/accounts/{account}/state"), &fresh_key(), to.clone()).await;
+        let closed = world
+            .post(
+                &format!("/v1/accounts/{account}/state"),
+                &fresh_key(),
+                to.clone(),
+            )
+            .await;
         assert_eq!(closed.status, 201, "{closed:?}");
-        closed.body["settled"]["interest"]["minor"].as_i64().unwrap()
+        closed.body["settled"]["interest"]["minor"]
+            .as_i64()
+            .unwrap()
     };
-    let cash: Vec<_> =
-        accounts.iter().chain([&elsewhere]).map(|account| (account.as_str(), 10_000_000, 0)).collect();
+    let cash: Vec<_> = accounts
+        .iter()
+        .chain([&elsewhere])
+        .map(|account| (account.as_str(), 10_000_000, 0))
+        .collect();
     teller.pay(&cash).await;
     cut_off(&world, date(2026, 3, 18)).await;
     await_closed(&world, date(2026, 3, 18)).await;
@@ -62,7 +82,10 @@ async fn closure_settles_interest_during_end_of_day() {
     await_closed(&world, date(2026, 3, 19)).await;
 
     // An account closed while the settlement day is closing has that day processed first.
-    let first = format!("BEGIN; SELECT FROM accounts WHERE account = '{}' FOR NO KEY UPDATE", accounts[0]);
+    let first = format!(
+        "BEGIN; SELECT FROM accounts WHERE account = '{}' FOR NO KEY UPDATE",
+        accounts[0]
+    );
     other.batch_execute(&first).await.unwrap();
     cut_off(&world, date(2026, 3, 20)).await;
     wait_for("the end of the day waits", || async {
@@ -70,16 +93,31 @@ async fn closure_settles_interest_during_end_of_day() {
         (!admin.query(sql, &[]).await.unwrap().is_empty()).then_some(())
     })
     .await;
-    assert_eq!(close(&accounts[5]).await, 0, "all of it was settled with the day");
+    assert_eq!(
+        close(&accounts[5]).await,
+        0,
+        "all of it was settled with the day"
+    );
     // On the last day, 10,000 yuan is backdated by two days.
     teller.pay(&[(accounts[8].as_str(), 1_000_000, -2)]).await;
     assert_eq!(close(&accounts[8]).await, 40);
-    let rejected = world.post(&format!("/v1/accounts/{payee}/state"), &fresh_key(), to.clone()).await;
-    assert_eq!(rejected.brief(), (409, "operation.rejected"), "{rejected:?}");
+    let rejected = world
+        .post(
+            &format!("/v1/accounts/{payee}/state"),
+            &fresh_key(),
+            to.clone(),
+        )
+        .await;
+    assert_eq!(
+        rejected.brief(),
+        (409, "operation.rejected"),
+        "{rejected:?}"
+    );
     close(&elsewhere).await;
     close(payee).await;
     closed.extend(
-        [&accounts[5], &accounts[8], &elsewhere, payee].map(|account| (account.clone(), date(2026, 3, 21))),
+        [&accounts[5], &accounts[8], &elsewhere, payee]
+            .map(|account| (account.clone(), date(2026, 3, 21))),
     );
     other.batch_execute("ROLLBACK").await.unwrap();
     await_closed(&world, date(2026, 3, 20)).await;
@@ -88,10 +126,17 @@ async fn closure_settles_interest_during_end_of_day() {
 
     let mut input = audit_input::load(&admin).await;
     for (account, on) in &closed {
-        let candidate = input.accounts.iter_mut().find(|candidate| candidate.account == *account);
+        let candidate = input
+            .accounts
+            .iter_mut()
+            .find(|candidate| candidate.account == *account);
         candidate.unwrap().closed = Some(*on);
     }
     let report = audit(&input);
-    assert!(report.is_clean(), "{:#?}", &report.findings[..report.findings.len().min(20)]);
+    assert!(
+        report.is_clean(),
+        "{:#?}",
+        &report.findings[..report.findings.len().min(20)]
+    );
     assert_eq!((report.coverage.deposits, closed.len()), (14, 6));
 }

@@ -11,7 +11,12 @@ use crate::support::{World, amount, fresh_key};
 async fn states<const N: usize>(world: &World, accounts: [&String; N]) -> Vec<String> {
     let mut states = Vec::new();
     for account in accounts {
-        states.push(world.get(&format!("/v1/accounts/{account}")).await.text("state"));
+        states.push(
+            world
+                .get(&format!("/v1/accounts/{account}"))
+                .await
+                .text("state"),
+        );
     }
     states
 }
@@ -24,21 +29,35 @@ async fn dormancy_and_reactivation() {
     let teller = Teller::new(&admin, first).await;
     let accounts = teller.open_accounts(3).await;
     let [idle, moved, empty] = [0, 1, 2].map(|n| &accounts[n]);
-    teller.pay(&[(idle.as_str(), 100_000, 0), (moved.as_str(), 100_000, 0)]).await;
+    teller
+        .pay(&[(idle.as_str(), 100_000, 0), (moved.as_str(), 100_000, 0)])
+        .await;
     cut_off(&world, first).await;
     await_closed(&world, first).await;
 
     // Skip the intervening days.
     let mut day = first + 364.days();
-    admin.execute("UPDATE deposit_state SET until = $1", &[&day]).await.unwrap();
-    admin.execute("UPDATE business_day SET day = $1", &[&day]).await.unwrap();
+    admin
+        .execute("UPDATE deposit_state SET until = $1", &[&day])
+        .await
+        .unwrap();
+    admin
+        .execute("UPDATE business_day SET day = $1", &[&day])
+        .await
+        .unwrap();
     let path = format!("/v1/accounts/{moved}/deposits");
-    let paid = world.post(&path, &fresh_key(), json!({"amount": amount(1)})).await;
+    let paid = world
+        .post(&path, &fresh_key(), json!({"amount": amount(1)}))
+        .await;
     assert_eq!(paid.status, 201, "{paid:?}");
     for expected in [["active"; 3], ["dormant", "active", "dormant"]] {
         cut_off(&world, day).await;
         await_closed(&world, day).await;
-        assert_eq!(states(&world, [idle, moved, empty]).await, expected, "{day}");
+        assert_eq!(
+            states(&world, [idle, moved, empty]).await,
+            expected,
+            "{day}"
+        );
         day = day.tomorrow().unwrap();
     }
     let sql = "SELECT actor, action, before, after FROM journal WHERE object = $1";
@@ -51,9 +70,14 @@ async fn dormancy_and_reactivation() {
     );
 
     let step = json!({"step": "revive"});
-    let revived = world.post(&format!("/v1/accounts/{idle}/state"), &fresh_key(), step).await;
+    let revived = world
+        .post(&format!("/v1/accounts/{idle}/state"), &fresh_key(), step)
+        .await;
     assert_eq!(revived.status, 201, "{revived:?}");
     cut_off(&world, day).await;
     await_closed(&world, day).await;
-    assert_eq!(states(&world, [idle, moved, empty]).await, ["active", "active", "dormant"]);
+    assert_eq!(
+        states(&world, [idle, moved, empty]).await,
+        ["active", "active", "dormant"]
+    );
 }

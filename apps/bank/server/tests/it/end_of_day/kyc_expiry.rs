@@ -26,28 +26,45 @@ async fn collects_from_kyc_suspended_customer() {
     receivables::launch_fee_product(&world, first).await;
     launch_product(&world, "personal-loan.test", first, term_loan_product()).await;
     let customer = format!("/v1/customers/{}", world.gateway.customer_of("unit-1"));
-    world.put(&customer, &fresh_key(), json!({"name": "王小丫"})).await;
-    let post = async |path: &str, body: Value| -> ApiResponse { world.post(path, &fresh_key(), body).await };
+    world
+        .put(&customer, &fresh_key(), json!({"name": "王小丫"}))
+        .await;
+    let post = async |path: &str, body: Value| -> ApiResponse {
+        world.post(path, &fresh_key(), body).await
+    };
     let post_ok = async |path: &str, body: Value| -> ApiResponse {
         let response = post(path, body).await;
         assert_eq!(response.status, 201, "{path}: {response:?}");
         response
     };
-    let step =
-        async |step: &str| post_ok(&format!("{customer}/state"), json!({"step": step})).await.text("state");
+    let step = async |step: &str| {
+        post_ok(&format!("{customer}/state"), json!({"step": step}))
+            .await
+            .text("state")
+    };
     post_ok(&format!("{customer}/documents"), document("2026-01-31")).await;
     assert_eq!(step("verify").await, "active");
     let mut accounts = Vec::new();
     for _ in 0..2 {
         let body = json!({"currency": "CNY", "product": PRODUCTS[4].0});
-        let account = post_ok(&format!("{customer}/accounts"), body).await.text("account");
+        let account = post_ok(&format!("{customer}/accounts"), body)
+            .await
+            .text("account");
         let path = format!("/v1/accounts/{account}");
-        post_ok(&format!("{path}/deposits"), json!({"amount": amount(100_000)})).await;
+        post_ok(
+            &format!("{path}/deposits"),
+            json!({"amount": amount(100_000)}),
+        )
+        .await;
         let loan = json!({"product": "personal-loan.test", "amount": amount(1_200_000), "method": "bullet", "months": 1});
-        let loan = post_ok(&format!("{path}/loans"), loan).await.text("account");
+        let loan = post_ok(&format!("{path}/loans"), loan)
+            .await
+            .text("account");
         accounts.push((account, loan));
     }
-    let [(free, loan), (frozen, late)] = &accounts[..] else { panic!("there are two") };
+    let [(free, loan), (frozen, late)] = &accounts[..] else {
+        panic!("there are two")
+    };
     let freeze = json!({"scope": "debits", "reason": "authority", "note": "court 12", "until": "2026-12-31"});
     let freeze = post_ok(&format!("/v1/accounts/{frozen}/blocks"), freeze).await;
     let balances = async || (world.balance(free).await, world.balance(frozen).await);
@@ -57,20 +74,45 @@ async fn collects_from_kyc_suspended_customer() {
 
     // Fast-forward the 90-day grace period.
     until_open(&world, &admin, date(2026, 2, 1)).await;
-    admin.execute("UPDATE kyc_expirations SET since = since - 90", &[]).await.unwrap();
+    admin
+        .execute("UPDATE kyc_expirations SET since = since - 90", &[])
+        .await
+        .unwrap();
     until_open(&world, &admin, date(2026, 2, 28)).await;
     let known = world.get(&customer).await.body;
     assert_eq!(known["party"]["state"], "suspended", "{known}");
-    assert_eq!(balances().await, (1_299_200, 1_300_000), "opening and January");
+    assert_eq!(
+        balances().await,
+        (1_299_200, 1_300_000),
+        "opening and January"
+    );
     let blocked = (409, "account.blocked");
-    assert_eq!(world.transfer(&fresh_key(), free, frozen, 1).await.brief(), blocked);
-    let manual = post(&format!("/v1/accounts/{loan}/repayments"), json!({"amount": amount(1)})).await;
-    assert_eq!(manual.brief(), blocked, "manual repayment is a customer instruction");
+    assert_eq!(
+        world.transfer(&fresh_key(), free, frozen, 1).await.brief(),
+        blocked
+    );
+    let manual = post(
+        &format!("/v1/accounts/{loan}/repayments"),
+        json!({"amount": amount(1)}),
+    )
+    .await;
+    assert_eq!(
+        manual.brief(),
+        blocked,
+        "manual repayment is a customer instruction"
+    );
 
     // Principal, interest and the February fee are collected.
     until_open(&world, &admin, date(2026, 3, 1)).await;
-    assert_eq!((balances().await, outstanding(loan).await), ((94_350, 1_300_000), json!(0)));
-    assert_eq!(outstanding(late).await, json!(1_200_000), "a freeze also blocks collections");
+    assert_eq!(
+        (balances().await, outstanding(loan).await),
+        ((94_350, 1_300_000), json!(0))
+    );
+    assert_eq!(
+        outstanding(late).await,
+        json!(1_200_000),
+        "a freeze also blocks collections"
+    );
 
     // A suspension by an officer blocks collections until it is lifted.
     assert_eq!(step("suspend").await, "suspended");
@@ -81,7 +123,14 @@ async fn collects_from_kyc_suspended_customer() {
     post_ok(&format!("{customer}/documents"), document("2039-12-31")).await;
     assert_eq!(step("resume").await, "active");
     until_open(&world, &admin, date(2026, 3, 3)).await;
-    assert_eq!((balances().await, outstanding(late).await), ((94_350, 94_350), json!(0)));
+    assert_eq!(
+        (balances().await, outstanding(late).await),
+        ((94_350, 94_350), json!(0))
+    );
     let (code, output) = world.units[0].bank.audit().await;
-    assert_eq!((code, &output["unit-1"]["findings"]), (Some(0), &json!([])), "{output}");
+    assert_eq!(
+        (code, &output["unit-1"]["findings"]),
+        (Some(0), &json!([])),
+        "{output}"
+    );
 }

@@ -36,9 +36,16 @@ fn routing_account(world: &World) -> String {
 }
 
 pub(crate) async fn cut_off(world: &World, day: Date) {
-    let path = format!("/v1/accounts/{}/business-day/cut-off", routing_account(world));
+    let path = format!(
+        "/v1/accounts/{}/business-day/cut-off",
+        routing_account(world)
+    );
     let taken = world.post(&path, &fresh_key(), json!({"day": day})).await;
-    assert_eq!((taken.status, taken.text("day")), (201, day.to_string()), "{taken:?}");
+    assert_eq!(
+        (taken.status, taken.text("day")),
+        (201, day.to_string()),
+        "{taken:?}"
+    );
     assert_eq!(taken.text("open"), day.tomorrow().unwrap().to_string());
 }
 
@@ -54,7 +61,10 @@ pub(crate) async fn await_closed(world: &World, day: Date) {
 /// Waits until the deposits step is partially complete.
 async fn await_half(admin: &Client) {
     wait_for("some slices are done", || async {
-        let row = admin.query_one("SELECT closing::text FROM business_day", &[]).await.unwrap();
+        let row = admin
+            .query_one("SELECT closing::text FROM business_day", &[])
+            .await
+            .unwrap();
         let closing: String = row.get(0);
         (closing.contains("deposits") && closing.contains(r#""cursor": "0"#)).then_some(())
     })
@@ -70,17 +80,25 @@ async fn count(admin: &Client, sql: &str) -> usize {
 pub(crate) async fn launch_product(world: &World, code: &str, from: Date, kind: Value) {
     let path = format!("/v1/products/{code}");
     let product = json!({"name": "Saving", "currency": "CNY", "kind": kind});
-    let added = world.post(&format!("{path}/versions"), &fresh_key(), product).await;
+    let added = world
+        .post(&format!("{path}/versions"), &fresh_key(), product)
+        .await;
     assert_eq!(added.status, 201, "{added:?}");
     let launch = json!({"version": 1, "from": from});
-    let launched = world.post(&format!("{path}/launches"), &fresh_key(), launch).await;
+    let launched = world
+        .post(&format!("{path}/launches"), &fresh_key(), launch)
+        .await;
     assert_eq!(launched.status, 201, "{launched:?}");
 }
 
 /// Closes days until the given one is open.
 async fn until_open(world: &World, admin: &Client, expected: Date) {
     loop {
-        let open: Date = admin.query_one("SELECT day FROM business_day", &[]).await.unwrap().get(0);
+        let open: Date = admin
+            .query_one("SELECT day FROM business_day", &[])
+            .await
+            .unwrap()
+            .get(0);
         if open == expected {
             return;
         }
@@ -98,48 +116,78 @@ async fn recovers_from_crashes_and_passes_audit() {
     let teller = Teller::new(&admin, first).await;
     let accounts = teller.open_accounts(ACCOUNTS).await;
     let (early, late) = (accounts[3].clone(), accounts[ACCOUNTS - 5].clone());
-    let cash: Vec<_> =
-        (0_i64..).zip(&accounts).map(|(n, account)| (account.as_str(), 100_000 + n * 7_919, 0)).collect();
+    let cash: Vec<_> = (0_i64..)
+        .zip(&accounts)
+        .map(|(n, account)| (account.as_str(), 100_000 + n * 7_919, 0))
+        .collect();
     teller.pay(&cash).await;
     cut_off(&world, first).await;
     await_closed(&world, first).await;
     assert_eq!(
-        count(&admin, "SELECT count(*) FROM deposit_state WHERE until = '2026-03-19'").await,
+        count(
+            &admin,
+            "SELECT count(*) FROM deposit_state WHERE until = '2026-03-19'"
+        )
+        .await,
         ACCOUNTS
     );
 
     // Post a correction and a withdrawal, then kill the server while a slice is blocked.
-    teller.pay(&[(accounts[7].as_str(), 5_000_000, -1), (early.as_str(), -40_000, 0)]).await;
+    teller
+        .pay(&[
+            (accounts[7].as_str(), 5_000_000, -1),
+            (early.as_str(), -40_000, 0),
+        ])
+        .await;
     // To another branch, and to another member.
     for (to, minor) in [(&accounts[10], 567), (&accounts[14], 1_234)] {
         let paid = world.transfer(&fresh_key(), &early, to, minor).await;
         assert_eq!(paid.status, 201, "{paid:?}");
     }
     other
-        .batch_execute(&format!("BEGIN; SELECT FROM deposit_state WHERE account = '{late}' FOR UPDATE"))
+        .batch_execute(&format!(
+            "BEGIN; SELECT FROM deposit_state WHERE account = '{late}' FOR UPDATE"
+        ))
         .await
         .unwrap();
     cut_off(&world, date(2026, 3, 19)).await;
     await_half(&admin).await;
     let booked = world
-        .post(&format!("/v1/accounts/{early}/deposits"), &fresh_key(), json!({"amount": amount(77_700)}))
+        .post(
+            &format!("/v1/accounts/{early}/deposits"),
+            &fresh_key(),
+            json!({"amount": amount(77_700)}),
+        )
         .await;
     assert_eq!(booked.status, 201, "the bank is open: {booked:?}");
     let on = format!(
         "SELECT count(*) FROM postings WHERE posting = '{}' AND booking_day = '2026-03-20'",
         booked.text("posting")
     );
-    assert_eq!(count(&admin, &on).await, 1, "after the cut-off it is the next day");
+    assert_eq!(
+        count(&admin, &on).await,
+        1,
+        "after the cut-off it is the next day"
+    );
     world.units[0].bank.kill();
-    let processed = count(&admin, "SELECT count(*) FROM deposit_state WHERE until = '2026-03-20'").await;
-    assert!(0 < processed && processed < ACCOUNTS, "{processed} accounts were processed");
+    let processed = count(
+        &admin,
+        "SELECT count(*) FROM deposit_state WHERE until = '2026-03-20'",
+    )
+    .await;
+    assert!(
+        0 < processed && processed < ACCOUNTS,
+        "{processed} accounts were processed"
+    );
     other.batch_execute("ROLLBACK").await.unwrap();
     world.units[0].bank.start().await;
     await_closed(&world, date(2026, 3, 19)).await;
 
     // The settlement day also updates account balances.
     other
-        .batch_execute(&format!("BEGIN; SELECT FROM accounts WHERE account = '{late}' FOR NO KEY UPDATE"))
+        .batch_execute(&format!(
+            "BEGIN; SELECT FROM accounts WHERE account = '{late}' FOR NO KEY UPDATE"
+        ))
         .await
         .unwrap();
     cut_off(&world, date(2026, 3, 20)).await;
@@ -170,34 +218,52 @@ async fn recovers_from_crashes_and_passes_audit() {
         report.coverage
     );
     // A one-fen interest error is detected.
-    let interest =
-        input.entries.iter_mut().find(|entry| entry.kind == dujiang_bank_auditor::input::Kind::Interest);
+    let interest = input
+        .entries
+        .iter_mut()
+        .find(|entry| entry.kind == dujiang_bank_auditor::input::Kind::Interest);
     interest.unwrap().credit_minor += 1;
     assert!(!audit(&input).is_clean());
 
     let settled = "
         SELECT count(*) FROM postings WHERE kind = 'member_settlement' AND booking_day = '2026-03-19' AND amount_minor = 1234";
-    assert_eq!(count(&admin, settled).await, 2, "each member with the centre");
+    assert_eq!(
+        count(&admin, settled).await,
+        2,
+        "each member with the centre"
+    );
 
     // Closed days are immutable.
     let rejected = world
         .post_once(
-            &format!("/v1/accounts/{}/business-day/cut-off", routing_account(&world)),
+            &format!(
+                "/v1/accounts/{}/business-day/cut-off",
+                routing_account(&world)
+            ),
             &fresh_key(),
             json!({"day": "2026-03-21"}),
         )
         .await;
     assert_eq!(rejected.brief(), (409, "day.rejected"));
-    for sql in ["UPDATE closed_days SET last_entry = 0", "DELETE FROM turnovers", "DELETE FROM deposit_state"]
-    {
+    for sql in [
+        "UPDATE closed_days SET last_entry = 0",
+        "DELETE FROM turnovers",
+        "DELETE FROM deposit_state",
+    ] {
         assert!(admin.batch_execute(sql).await.is_err(), "{sql}");
     }
     assert!(
-        teller.pay_on(&[(early.as_str(), 1, 0)], date(2026, 3, 21)).await.is_err(),
+        teller
+            .pay_on(&[(early.as_str(), 1, 0)], date(2026, 3, 21))
+            .await
+            .is_err(),
         "booked on a closed day"
     );
     let metrics = world.metrics().await;
-    assert!(metrics.contains("dujiang_app_end_of_day_accounts_total"), "{metrics}");
+    assert!(
+        metrics.contains("dujiang_app_end_of_day_accounts_total"),
+        "{metrics}"
+    );
 }
 
 /// One loan is repaid on time, the other in parts after the grace period.
@@ -216,26 +282,43 @@ async fn collects_loans_and_charges_penalty() {
         "order": {"kinds": ["fee", "penalty", "overdue_interest", "interest", "overdue_principal", "principal"],
             "sequence": "oldest_first"}}});
     let path = "/v1/products/personal-loan.test";
-    let added = world.post(&format!("{path}/versions"), &fresh_key(), product).await;
+    let added = world
+        .post(&format!("{path}/versions"), &fresh_key(), product)
+        .await;
     assert_eq!(added.status, 201, "{added:?}");
-    let launched =
-        world.post(&format!("{path}/launches"), &fresh_key(), json!({"version": 1, "from": first})).await;
+    let launched = world
+        .post(
+            &format!("{path}/launches"),
+            &fresh_key(),
+            json!({"version": 1, "from": first}),
+        )
+        .await;
     assert_eq!(launched.status, 201, "{launched:?}");
     let lend = async |into: &str, months: u16| {
         let body = json!({"product": "personal-loan.test", "amount": amount(1_200_000),
             "method": "equal_instalments", "months": months});
-        world.post(&format!("/v1/accounts/{into}/loans"), &fresh_key(), body).await
+        world
+            .post(&format!("/v1/accounts/{into}/loans"), &fresh_key(), body)
+            .await
     };
     assert_eq!(lend(&good, 24).await.brief(), (422, "product.not_offered"));
     let mut loans = Vec::new();
     for into in [&good, &late] {
         let drawn = lend(into, 12).await;
-        assert_eq!((drawn.status, &drawn.body["instalments"]), (201, &json!(12)), "{drawn:?}");
+        assert_eq!(
+            (drawn.status, &drawn.body["instalments"]),
+            (201, &json!(12)),
+            "{drawn:?}"
+        );
         assert_eq!(world.balance(into).await, 1_200_000);
         loans.push(drawn.text("account"));
     }
     let taken = world.transfer(&fresh_key(), &loans[0], &good, 1).await;
-    assert_eq!(taken.brief(), (409, "account.blocked"), "loan accounts cannot be debited");
+    assert_eq!(
+        taken.brief(),
+        (409, "account.blocked"),
+        "loan accounts cannot be debited"
+    );
     teller.pay(&[(late.as_str(), -1_200_000, 0)]).await;
     let mut day = first;
     while day <= date(2026, 2, 17) {
@@ -265,7 +348,10 @@ async fn collects_loans_and_charges_penalty() {
     for loan in &loans {
         let loan = world.get(&format!("/v1/accounts/{loan}/loan")).await;
         let first = &loan.body["schedule"][0];
-        assert_eq!(first["principal_minor"], first["principal_paid_minor"], "{loan:?}");
+        assert_eq!(
+            first["principal_minor"], first["principal_paid_minor"],
+            "{loan:?}"
+        );
         assert_eq!(
             (&loan.body["class"], &loan.body["next_accrual_day"]),
             (&json!("normal"), &json!("2026-02-18"))
@@ -273,11 +359,29 @@ async fn collects_loans_and_charges_penalty() {
     }
     let input = audit_input::load(&admin).await;
     let report = audit(&input);
-    assert!(report.is_clean(), "{:#?}", &report.findings[..report.findings.len().min(20)]);
+    assert!(
+        report.is_clean(),
+        "{:#?}",
+        &report.findings[..report.findings.len().min(20)]
+    );
     assert_eq!(report.coverage.loans, 2);
     audit_input::assert_terms_match(&admin, &input).await;
-    assert!(count(&admin, "SELECT count(*) FROM postings WHERE kind = 'penalty_accrual'").await > 0);
-    assert_eq!(count(&admin, "SELECT count(*) FROM postings WHERE kind = 'repayment'").await, 3);
+    assert!(
+        count(
+            &admin,
+            "SELECT count(*) FROM postings WHERE kind = 'penalty_accrual'"
+        )
+        .await
+            > 0
+    );
+    assert_eq!(
+        count(
+            &admin,
+            "SELECT count(*) FROM postings WHERE kind = 'repayment'"
+        )
+        .await,
+        3
+    );
 }
 
 /// Published example: 10,000 yuan at 0.72 % less 20 % tax earns 57.72 a year with quarterly settlement. The
@@ -295,7 +399,10 @@ async fn one_year_matches_published_example() {
     world.units[0].bank.start().await;
     let last = date(2025, 12, 20);
     wait_for("a year is closed", || async {
-        let row = admin.query_one("SELECT max(day) >= $1::date FROM closed_days", &[&last]).await.unwrap();
+        let row = admin
+            .query_one("SELECT max(day) >= $1::date FROM closed_days", &[&last])
+            .await
+            .unwrap();
         row.get::<_, Option<bool>>(0).filter(|closed| *closed)
     })
     .await;
@@ -304,9 +411,19 @@ async fn one_year_matches_published_example() {
         SELECT sum(entries.amount_minor)::bigint FROM entries JOIN postings USING (posting)
         WHERE entries.account = $1 AND kind IN ('interest', 'interest_tax') AND entries.booking_day <= $2
         GROUP BY entries.booking_day ORDER BY entries.booking_day";
-    let rows = admin.query(sql, &[&account, &(last + 1.day())]).await.unwrap();
+    let rows = admin
+        .query(sql, &[&account, &(last + 1.day())])
+        .await
+        .unwrap();
     let paid: Vec<i64> = rows.iter().map(|row| row.get(0)).collect();
-    assert_eq!((paid.as_slice(), paid.iter().sum::<i64>()), (&[1_440, 1_442, 1_444, 1_446][..], 5_772));
-    let closed = count(&admin, "SELECT count(*) FROM closed_days WHERE day < '2025-12-21'").await;
+    assert_eq!(
+        (paid.as_slice(), paid.iter().sum::<i64>()),
+        (&[1_440, 1_442, 1_444, 1_446][..], 5_772)
+    );
+    let closed = count(
+        &admin,
+        "SELECT count(*) FROM closed_days WHERE day < '2025-12-21'",
+    )
+    .await;
     assert_eq!(closed, 365, "one after the other");
 }

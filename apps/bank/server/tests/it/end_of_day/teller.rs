@@ -28,19 +28,26 @@ pub(super) struct Teller<'a> {
 impl<'a> Teller<'a> {
     /// Sets the business day and inserts the test products.
     pub(super) async fn new(admin: &'a Client, first: Date) -> Self {
-        wait_for("the schema is there", || async { admin.query("SELECT FROM turnovers", &[]).await.ok() })
-            .await;
-        admin.execute("UPDATE business_day SET day = $1", &[&first]).await.unwrap();
+        wait_for("the schema is there", || async {
+            admin.query("SELECT FROM turnovers", &[]).await.ok()
+        })
+        .await;
+        admin
+            .execute("UPDATE business_day SET day = $1", &[&first])
+            .await
+            .unwrap();
         let product = |compounds: bool, remainder: &str| {
             json!({"name": "Known", "currency": "CNY", "kind": {"type": "current", "interest": {
                 "rate": {"single": {"fixed": "0.72%"}}, "fixing": "each_day", "day_count": "30E/360",
                 "settlement": {"quarterly": {"day": 20}}, "compounds": compounds, "balance_basis": "major_units",
                 "remainder": remainder, "tax": {"fixed": "20%"}}}})
         };
-        for (code, document) in
-            [(PRODUCTS[2].0, product(true, "dropped")), (PRODUCTS[3].0, product(false, "carried"))]
-        {
-            let version = "INSERT INTO product_versions (code, version, product) VALUES ($1, 1, $2)";
+        for (code, document) in [
+            (PRODUCTS[2].0, product(true, "dropped")),
+            (PRODUCTS[3].0, product(false, "carried")),
+        ] {
+            let version =
+                "INSERT INTO product_versions (code, version, product) VALUES ($1, 1, $2)";
             admin.execute(version, &[&code, &document]).await.unwrap();
             let launch = "INSERT INTO product_launches (code, launch, version, first_day, audience) VALUES ($1, 1, 1, $2, '{}')";
             admin.execute(launch, &[&code, &first]).await.unwrap();
@@ -51,24 +58,39 @@ impl<'a> Teller<'a> {
     /// Opens accounts in ascending order across three products, two branches and two members.
     pub(super) async fn open_accounts(&self, count: usize) -> Vec<String> {
         let slot = Slot::new(7).unwrap();
-        let number = |n: usize| AccountNumber::new(slot, 500_000 + n as u64).unwrap().to_string();
+        let number = |n: usize| {
+            AccountNumber::new(slot, 500_000 + n as u64)
+                .unwrap()
+                .to_string()
+        };
         let numbers: Vec<String> = (0..count).map(number).collect();
         let products: Vec<&str> = (0..count).map(|n| PRODUCTS[n % 3].0).collect();
-        let branches: Vec<&str> = (0..count).map(|n| if n % 5 == 0 { "0002" } else { "0001" }).collect();
-        let members: Vec<&str> = (0..count).map(|n| if n % 7 == 0 { "0002" } else { "0001" }).collect();
+        let branches: Vec<&str> = (0..count)
+            .map(|n| if n % 5 == 0 { "0002" } else { "0001" })
+            .collect();
+        let members: Vec<&str> = (0..count)
+            .map(|n| if n % 7 == 0 { "0002" } else { "0001" })
+            .collect();
         let sql = "INSERT INTO customers (customer, name) VALUES ('many', 'Li Bing') ON CONFLICT DO NOTHING";
         self.admin.batch_execute(sql).await.unwrap();
         let sql = "
             INSERT INTO accounts (account, customer, currency, limit_minor, member, branch, product, product_version)
             SELECT account, 'many', 'CNY', 0, member, branch, product, 1
             FROM unnest($1::text[], $2::text[], $3::text[], $4::text[]) AS new (account, member, branch, product)";
-        self.admin.execute(sql, &[&numbers, &members, &branches, &products]).await.unwrap();
+        self.admin
+            .execute(sql, &[&numbers, &members, &branches, &products])
+            .await
+            .unwrap();
         numbers
     }
 
     /// Posts cash on the open day: (account, amount, value date offset in days).
     pub(super) async fn pay(&self, cash: &[(&str, i64, i32)]) {
-        let row = self.admin.query_one("SELECT day FROM business_day", &[]).await.unwrap();
+        let row = self
+            .admin
+            .query_one("SELECT day FROM business_day", &[])
+            .await
+            .unwrap();
         self.pay_on(cash, row.get(0)).await.unwrap();
     }
 
@@ -76,7 +98,9 @@ impl<'a> Teller<'a> {
     pub(super) async fn pay_on(&self, cash: &[(&str, i64, i32)], day: Date) -> Result<(), Error> {
         self.admin.batch_execute("BEGIN").await?;
         let result = self.insert_postings(cash, day).await;
-        self.admin.batch_execute(if result.is_ok() { "COMMIT" } else { "ROLLBACK" }).await?;
+        self.admin
+            .batch_execute(if result.is_ok() { "COMMIT" } else { "ROLLBACK" })
+            .await?;
         result
     }
 
@@ -86,10 +110,15 @@ impl<'a> Teller<'a> {
             SELECT account, balance_minor, member || '/' || branch || '/', product FROM accounts
             WHERE account = ANY($1) ORDER BY account FOR NO KEY UPDATE";
         let rows = self.admin.query(sql, &[&accounts]).await?;
-        let known: BTreeMap<String, (i64, String, String)> =
-            rows.iter().map(|row| (row.get(0), (row.get(1), row.get(2), row.get(3)))).collect();
+        let known: BTreeMap<String, (i64, String, String)> = rows
+            .iter()
+            .map(|row| (row.get(0), (row.get(1), row.get(2), row.get(3))))
+            .collect();
         let numbers = "SELECT nextval('entry_number') FROM generate_series(1, $1::bigint)";
-        let numbers = self.admin.query(numbers, &[&i64::try_from(cash.len() * 2).unwrap()]).await?;
+        let numbers = self
+            .admin
+            .query(numbers, &[&i64::try_from(cash.len() * 2).unwrap()])
+            .await?;
         let numbers: Vec<i64> = numbers.iter().map(|row| row.get(0)).collect();
         let ids: Vec<Uuid> = cash.iter().map(|_| Uuid::now_v7()).collect();
         let amounts: Vec<i64> = cash.iter().map(|(_, minor, _)| minor.abs()).collect();
@@ -102,11 +131,20 @@ impl<'a> Teller<'a> {
             FROM unnest($2::uuid[], $3::text[], $4::bigint[], $5::date[], $6::bigint[], $7::bigint[])
                 AS new (posting, account, amount, value, first, last)";
         let lasts: Vec<i64> = numbers.iter().skip(1).step_by(2).copied().collect();
-        self.admin.execute(sql, &[&day, &ids, &accounts, &amounts, &values, &firsts, &lasts]).await?;
+        self.admin
+            .execute(
+                sql,
+                &[&day, &ids, &accounts, &amounts, &values, &firsts, &lasts],
+            )
+            .await?;
         let (mut names, mut minors, mut balances, mut codes) = (vec![], vec![], vec![], vec![]);
         for (account, minor, _) in cash {
             let (balance, entity, product) = &known[*account];
-            let code = PRODUCTS.iter().find(|(known, _)| known == product).unwrap().1;
+            let code = PRODUCTS
+                .iter()
+                .find(|(known, _)| known == product)
+                .unwrap()
+                .1;
             names.extend(["cash", account]);
             minors.extend([-minor, *minor]);
             balances.extend([None, Some(balance + minor)]);
@@ -120,7 +158,19 @@ impl<'a> Teller<'a> {
             FROM unnest($2::bigint[], $3::uuid[], $4::text[], $5::bigint[], $6::bigint[], $7::date[], $8::text[])
                 AS new (entry, posting, account, amount, balance, value, gl)";
         self.admin
-            .execute(sql, &[&day, &numbers, &twice(&ids), &names, &minors, &balances, &values, &codes])
+            .execute(
+                sql,
+                &[
+                    &day,
+                    &numbers,
+                    &twice(&ids),
+                    &names,
+                    &minors,
+                    &balances,
+                    &values,
+                    &codes,
+                ],
+            )
             .await
             .map(drop)
     }

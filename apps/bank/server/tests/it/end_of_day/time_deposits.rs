@@ -11,7 +11,9 @@ use super::{audit_input, await_closed, count, cut_off, launch_product, until_ope
 use crate::support::{ApiResponse, World, amount, fresh_key, wait_for};
 
 async fn post(world: &World, account: &str, action: &str, key: &str, body: Value) -> ApiResponse {
-    world.post(&format!("/v1/accounts/{account}/{action}"), key, body).await
+    world
+        .post(&format!("/v1/accounts/{account}/{action}"), key, body)
+        .await
 }
 
 /// Launches a fixed-term and a notice product.
@@ -28,8 +30,14 @@ pub(super) async fn launch_time_products(world: &World, first: Date) {
 /// Adds the notices to the audit input and asserts a clean audit.
 async fn audit_all(admin: &Client, at_notice: &str) {
     let mut input = audit_input::load(admin).await;
-    let account = input.accounts.iter_mut().find(|account| account.account == at_notice).unwrap();
-    let Product::Time(deposit) = &mut account.product else { panic!("it is no time deposit") };
+    let account = input
+        .accounts
+        .iter_mut()
+        .find(|account| account.account == at_notice)
+        .unwrap();
+    let Product::Time(deposit) = &mut account.product else {
+        panic!("it is no time deposit")
+    };
     let notice = |withdraws, taken_back| NoticeRecord {
         given: date(2026, 2, 3),
         withdraws,
@@ -37,10 +45,20 @@ async fn audit_all(admin: &Client, at_notice: &str) {
         cancelled: taken_back,
     };
     let back = NoticeCancellation::at_end_of(date(2026, 2, 3));
-    deposit.notices = vec![notice(date(2026, 2, 4), Some(back)), notice(date(2026, 2, 10), None)];
+    deposit.notices = vec![
+        notice(date(2026, 2, 4), Some(back)),
+        notice(date(2026, 2, 10), None),
+    ];
     let report = audit(&input);
-    assert!(report.is_clean(), "{:#?}", &report.findings[..report.findings.len().min(20)]);
-    assert_eq!((report.coverage.time_deposits, report.coverage.deposits), (4, 4));
+    assert!(
+        report.is_clean(),
+        "{:#?}",
+        &report.findings[..report.findings.len().min(20)]
+    );
+    assert_eq!(
+        (report.coverage.time_deposits, report.coverage.deposits),
+        (4, 4)
+    );
     audit_input::assert_terms_match(admin, &input).await;
 }
 
@@ -66,7 +84,11 @@ async fn time_deposit_lifecycle() {
         json!({"product": "notice.test", "amount": amount(4_999_999)}),
         json!({"product": "personal-current", "amount": amount(1)}),
     ] {
-        assert_eq!(open(body.clone()).await.brief(), (422, "product.not_offered"), "{body}");
+        assert_eq!(
+            open(body.clone()).await.brief(),
+            (422, "product.not_offered"),
+            "{body}"
+        );
     }
     let paid_out = open(term(1, false)).await;
     assert_eq!(
@@ -74,47 +96,107 @@ async fn time_deposit_lifecycle() {
         (201, json!("2026-02-28")),
         "{paid_out:?}"
     );
-    let [paid_out, renewed, early] = [paid_out, open(term(1, true)).await, open(term(3, false)).await]
-        .map(|opened| opened.text("account"));
-    let at_notice =
-        open(json!({"product": "notice.test", "amount": amount(10_000_000)})).await.text("account");
+    let [paid_out, renewed, early] = [
+        paid_out,
+        open(term(1, true)).await,
+        open(term(3, false)).await,
+    ]
+    .map(|opened| opened.text("account"));
+    let at_notice = open(json!({"product": "notice.test", "amount": amount(10_000_000)}))
+        .await
+        .text("account");
     assert_eq!(world.balance(&current).await, 10_000_000);
     for (from, to) in [(&renewed, &current), (&current, &renewed)] {
         let moved = world.transfer(&fresh_key(), from, to, 1).await;
-        assert_eq!(moved.brief(), (409, "account.blocked"), "only the bank moves it");
+        assert_eq!(
+            moved.brief(),
+            (409, "account.blocked"),
+            "only the bank moves it"
+        );
     }
 
     // Four days at the demand rate on 4,000,000 fen is 160, taxed at 20 %. The retry pays nothing more.
     until_open(&world, &admin, date(2026, 2, 3)).await;
     let key = fresh_key();
     for replayed in [false, true] {
-        let part = post(&world, &early, "withdrawals", &key, json!({"amount": amount(4_000_000)})).await;
+        let part = post(
+            &world,
+            &early,
+            "withdrawals",
+            &key,
+            json!({"amount": amount(4_000_000)}),
+        )
+        .await;
         assert_eq!((part.status, part.replayed), (201, replayed), "{part:?}");
-        assert_eq!((&part.body["interest"]["minor"], &part.body["tax"]["minor"]), (&json!(160), &json!(32)));
+        assert_eq!(
+            (&part.body["interest"]["minor"], &part.body["tax"]["minor"]),
+            (&json!(160), &json!(32))
+        );
         assert_eq!(part.body["parts"][0]["reason"], "early");
     }
     let conflict = post(&world, &early, "withdrawals", &key, json!({})).await;
     assert_eq!(conflict.brief(), (422, "idempotency.key_reused"));
     assert_eq!(world.balance(&current).await, 14_000_128);
-    let too_much =
-        post(&world, &early, "withdrawals", &fresh_key(), json!({"amount": amount(6_000_001)})).await;
+    let too_much = post(
+        &world,
+        &early,
+        "withdrawals",
+        &fresh_key(),
+        json!({"amount": amount(6_000_001)}),
+    )
+    .await;
     assert_eq!(too_much.brief(), (409, "operation.rejected"));
 
     // Give and cancel one notice, then give and exercise another.
     let give = async |on: Date| {
-        post(&world, &at_notice, "notice", &fresh_key(), json!({"amount": amount(5_000_000), "on": on})).await
+        post(
+            &world,
+            &at_notice,
+            "notice",
+            &fresh_key(),
+            json!({"amount": amount(5_000_000), "on": on}),
+        )
+        .await
     };
-    assert_eq!(give(date(2026, 2, 3)).await.brief(), (409, "operation.rejected"), "too late");
+    assert_eq!(
+        give(date(2026, 2, 3)).await.brief(),
+        (409, "operation.rejected"),
+        "too late"
+    );
     assert_eq!(give(date(2026, 2, 4)).await.status, 201);
-    assert_eq!(give(date(2026, 2, 5)).await.brief(), (409, "operation.rejected"), "one at a time");
-    assert_eq!(post(&world, &at_notice, "notice/cancellation", &fresh_key(), json!({})).await.status, 201);
+    assert_eq!(
+        give(date(2026, 2, 5)).await.brief(),
+        (409, "operation.rejected"),
+        "one at a time"
+    );
+    assert_eq!(
+        post(
+            &world,
+            &at_notice,
+            "notice/cancellation",
+            &fresh_key(),
+            json!({})
+        )
+        .await
+        .status,
+        201
+    );
     assert_eq!(give(date(2026, 2, 10)).await.status, 201);
     until_open(&world, &admin, date(2026, 2, 10)).await;
-    let notified =
-        post(&world, &at_notice, "withdrawals", &fresh_key(), json!({"amount": amount(5_000_000)})).await;
+    let notified = post(
+        &world,
+        &at_notice,
+        "withdrawals",
+        &fresh_key(),
+        json!({"amount": amount(5_000_000)}),
+    )
+    .await;
     // Eleven days at the notice rate, less one for the cancelled notice.
     assert_eq!(
-        (&notified.body["interest"]["minor"], &notified.body["remaining"]["minor"]),
+        (
+            &notified.body["interest"]["minor"],
+            &notified.body["remaining"]["minor"]
+        ),
         (&json!(1_875), &json!(5_000_000)),
         "{notified:?}"
     );
@@ -136,16 +218,41 @@ async fn time_deposit_lifecycle() {
     await_closed(&world, date(2026, 2, 27)).await;
     // A month's interest is 10,000 fen, less a fifth.
     assert_eq!(world.balance(&current).await, before + 10_008_000);
-    assert_eq!((world.balance(&paid_out).await, world.balance(&renewed).await), (0, 10_008_000));
-    let view = world.get(&format!("/v1/accounts/{renewed}/time-deposit")).await;
+    assert_eq!(
+        (
+            world.balance(&paid_out).await,
+            world.balance(&renewed).await
+        ),
+        (0, 10_008_000)
+    );
+    let view = world
+        .get(&format!("/v1/accounts/{renewed}/time-deposit"))
+        .await;
     assert_eq!(
         (view.text("opened"), view.body["term"]["matures"].clone()),
         ("2026-02-28".to_owned(), json!("2026-03-28"))
     );
-    assert_eq!(world.get(&format!("/v1/accounts/{paid_out}/time-deposit")).await.status, 404);
+    assert_eq!(
+        world
+            .get(&format!("/v1/accounts/{paid_out}/time-deposit"))
+            .await
+            .status,
+        404
+    );
     let all = post(&world, &early, "withdrawals", &fresh_key(), json!({})).await;
-    assert_eq!((all.status, &all.body["remaining"]["minor"]), (201, &json!(0)), "{all:?}");
-    assert_eq!(count(&admin, "SELECT count(*) FROM accounts WHERE state = 'closed'").await, 2);
+    assert_eq!(
+        (all.status, &all.body["remaining"]["minor"]),
+        (201, &json!(0)),
+        "{all:?}"
+    );
+    assert_eq!(
+        count(
+            &admin,
+            "SELECT count(*) FROM accounts WHERE state = 'closed'"
+        )
+        .await,
+        2
+    );
     until_open(&world, &admin, date(2026, 3, 2)).await;
 
     audit_all(&admin, &at_notice).await;
@@ -169,7 +276,9 @@ async fn maturity_adjustment_preserves_withdrawal() {
     launch_product(&world, "personal-term.moved", first, kind).await;
     let holidays = async |from: Date, worked: Value| {
         let body = json!({"from": from, "table": {"closed": [], "open": worked}});
-        let published = world.post("/v1/rates/holidays/table", &fresh_key(), body).await;
+        let published = world
+            .post("/v1/rates/holidays/table", &fresh_key(), body)
+            .await;
         assert_eq!(published.status, 201, "{published:?}");
     };
     holidays(date(2026, 1, 14), json!(["2026-02-14"])).await;
@@ -180,7 +289,10 @@ async fn maturity_adjustment_preserves_withdrawal() {
     holidays(date(2026, 1, 15), json!([])).await;
 
     until_open(&world, &admin, date(2026, 2, 13)).await;
-    other.batch_execute("BEGIN; LOCK TABLE deposit_state IN EXCLUSIVE MODE").await.unwrap();
+    other
+        .batch_execute("BEGIN; LOCK TABLE deposit_state IN EXCLUSIVE MODE")
+        .await
+        .unwrap();
     cut_off(&world, date(2026, 2, 13)).await;
     let (deposit, key) = (opened.text("account"), fresh_key());
     let path = format!("/v1/accounts/{deposit}/withdrawals");
@@ -196,6 +308,15 @@ async fn maturity_adjustment_preserves_withdrawal() {
         "{withdrawn:?}"
     );
     until_open(&world, &admin, date(2026, 2, 17)).await;
-    assert_eq!((world.balance(&deposit).await, world.balance(&current).await), (0, 10_010_000));
-    assert_eq!(world.get(&format!("/v1/accounts/{deposit}/time-deposit")).await.status, 404);
+    assert_eq!(
+        (world.balance(&deposit).await, world.balance(&current).await),
+        (0, 10_010_000)
+    );
+    assert_eq!(
+        world
+            .get(&format!("/v1/accounts/{deposit}/time-deposit"))
+            .await
+            .status,
+        404
+    );
 }

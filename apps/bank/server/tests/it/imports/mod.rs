@@ -4,7 +4,9 @@ use std::fs::File;
 
 use dujiang_api::import::ImportState;
 use dujiang_mainframe::{Layout, encode};
-use dujiang_migration::{Break, Endpoints, Extract, Mapping, Rejection, Scope, Target, load, reconcile};
+use dujiang_migration::{
+    Break, Endpoints, Extract, Mapping, Rejection, Scope, Target, load, reconcile,
+};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
@@ -36,7 +38,11 @@ impl Migration {
 
     async fn start(&self, import: &str) -> Target {
         let client = dujiang_pki::plain_http_client().build().unwrap();
-        let gateways = Endpoints::new(client, vec![self.world.gateway.url()], Some(self.token.clone()));
+        let gateways = Endpoints::new(
+            client,
+            vec![self.world.gateway.url()],
+            Some(self.token.clone()),
+        );
         let units = UNITS.map(|(slots, _)| vec![slots.parse().unwrap()]);
         let target = Target::new(gateways, units.into(), import).unwrap();
         target.set_state(ImportState::Loading).await.unwrap();
@@ -50,8 +56,11 @@ impl Migration {
         std::fs::write(dir.join("mapping.yaml"), MAPPING.replace(old, new)).unwrap();
         let mapping = Mapping::read(&dir.join("mapping.yaml")).unwrap();
 
-        let accounts =
-            [(620_000_000_001_u64, "C", "900"), (620_000_000_002, "P", "900"), (1_200_000_003, "N", "0")];
+        let accounts = [
+            (620_000_000_001_u64, "C", "900"),
+            (620_000_000_002, "P", "900"),
+            (1_200_000_003, "N", "0"),
+        ];
         let accounts = accounts.iter().zip(&self.customers).map(|((number, code, frozen), customer)| {
             json!({"ACCT-NO": number, "CUST": customer, "BAL": 1000, "FREEZE-CODE": code, "FREEZE-AMT": frozen}).to_string()
         });
@@ -60,7 +69,8 @@ impl Migration {
 
         for (name, lines) in [("ACCT", accounts.collect()), ("GL", ledger.to_vec())] {
             let dataset = &mapping.datasets[name];
-            let layout = Layout::parse(name, &mapping.copybooks[&dataset.copybook], &|_| None).unwrap();
+            let layout =
+                Layout::parse(name, &mapping.copybooks[&dataset.copybook], &|_| None).unwrap();
             let (codec, framing) = dataset.open(layout).unwrap();
             encode(
                 (&codec, framing),
@@ -70,19 +80,42 @@ impl Migration {
             )
             .unwrap();
         }
-        Extract { mapping, dir, position: 0, is_delta: false }
+        Extract {
+            mapping,
+            dir,
+            position: 0,
+            is_delta: false,
+        }
     }
 
     async fn call(&self, method: &str, path: &str, body: Value) -> ApiResponse {
-        self.world.send(&self.token, method, &format!("/v1/imports/{path}"), &fresh_key(), body).await
+        self.world
+            .send(
+                &self.token,
+                method,
+                &format!("/v1/imports/{path}"),
+                &fresh_key(),
+                body,
+            )
+            .await
     }
 
     async fn assert_cannot_go_live(&self, import: &str) {
         for (_, key) in UNITS {
             let path = format!("{key}/{import}");
-            assert_eq!(self.call("PUT", &path, json!({"state": "held"})).await.status, 200);
+            assert_eq!(
+                self.call("PUT", &path, json!({"state": "held"}))
+                    .await
+                    .status,
+                200
+            );
             let response = self.call("PUT", &path, json!({"state": "live"})).await;
-            assert!(response.text("detail").contains("without a clean reconciliation"), "{response:?}");
+            assert!(
+                response
+                    .text("detail")
+                    .contains("without a clean reconciliation"),
+                "{response:?}"
+            );
         }
     }
 
@@ -101,16 +134,26 @@ impl Migration {
 async fn rejections(extract: &Extract, target: &Target) -> Vec<String> {
     let mut found = Vec::<Rejection>::new();
     load(extract, target, false, &mut found).await.unwrap();
-    found.iter().map(|rejection| format!("{} {}", rejection.kind, rejection.reason)).collect()
+    found
+        .iter()
+        .map(|rejection| format!("{} {}", rejection.kind, rejection.reason))
+        .collect()
 }
 
 /// Reconciles, and returns the unexplained breaks.
 async fn breaks(extract: &Extract, target: &Target) -> Vec<String> {
     let mut found = Vec::<Break>::new();
-    reconcile(extract, target, Scope::Takeover, &mut found).await.unwrap();
+    reconcile(extract, target, Scope::Takeover, &mut found)
+        .await
+        .unwrap();
     let unexplained = found.iter().filter(|found| found.explanation.is_none());
     unexplained
-        .map(|found| format!("{} {}: {}, {}", found.kind, found.field, found.source, found.target))
+        .map(|found| {
+            format!(
+                "{} {}: {}, {}",
+                found.kind, found.field, found.source, found.target
+            )
+        })
         .collect()
 }
 
@@ -122,11 +165,24 @@ async fn faulty_mapping_loses_no_freeze() {
     let mut forgetful = migration.extract(("  freezes:", "  #"));
     forgetful.mapping.records.retain(|rule| rule.kind != "hold");
     assert_eq!(rejections(&forgetful, &target).await, NONE);
-    assert_eq!(breaks(&forgetful, &target).await, ["control-total ACCT.FREEZE-AMT: 1800.00, 0.00"]);
+    assert_eq!(
+        breaks(&forgetful, &target).await,
+        ["control-total ACCT.FREEZE-AMT: 1800.00, 0.00"]
+    );
 
-    for lapsed in [("2999-01-15", "2001-01-15"), ("reference: freeze", "state: ended, reference: freeze")] {
+    for lapsed in [
+        ("2999-01-15", "2001-01-15"),
+        ("reference: freeze", "state: ended, reference: freeze"),
+    ] {
         let found = rejections(&migration.extract(lapsed), &target).await;
-        assert_eq!(found.iter().filter(|reason| reason.contains("must be in force")).count(), 2, "{found:?}");
+        assert_eq!(
+            found
+                .iter()
+                .filter(|reason| reason.contains("must be in force"))
+                .count(),
+            2,
+            "{found:?}"
+        );
     }
 
     let incomplete = migration.extract((r#"P: "yes","#, ""));
@@ -137,9 +193,15 @@ async fn faulty_mapping_loses_no_freeze() {
 
     let mut wrong = migration.extract((r#"P: "yes""#, r#"P: "no""#));
     assert_eq!(rejections(&wrong, &target).await, NONE);
-    assert_eq!(breaks(&wrong, &target).await, ["control-total freezes: 1800.00, 900.00"]);
+    assert_eq!(
+        breaks(&wrong, &target).await,
+        ["control-total freezes: 1800.00, 900.00"]
+    );
     wrong.mapping.control_totals.remove("freezes");
-    assert_eq!(breaks(&wrong, &target).await, ["control-total hold.amount: 0.00, 900.00"]);
+    assert_eq!(
+        breaks(&wrong, &target).await,
+        ["control-total hold.amount: 0.00, 900.00"]
+    );
     migration.assert_cannot_go_live("one").await;
 
     let correct = migration.extract(UNCHANGED);
@@ -149,9 +211,18 @@ async fn faulty_mapping_loses_no_freeze() {
 
     let accounts = migration.open_accounts().await;
     assert_eq!(accounts[2]["legacy_number"], "001200000003");
-    let path = format!("/v1/accounts/{}/cash-withdrawals", accounts[1]["account"].as_str().unwrap());
-    for (minor, expected) in [(10_001, (422, "account.insufficient_funds")), (10_000, (201, ""))] {
-        let response = migration.world.post(&path, &fresh_key(), json!({"amount": amount(minor)})).await;
+    let path = format!(
+        "/v1/accounts/{}/cash-withdrawals",
+        accounts[1]["account"].as_str().unwrap()
+    );
+    for (minor, expected) in [
+        (10_001, (422, "account.insufficient_funds")),
+        (10_000, (201, "")),
+    ] {
+        let response = migration
+            .world
+            .post(&path, &fresh_key(), json!({"amount": amount(minor)}))
+            .await;
         assert_eq!(response.brief(), expected);
     }
 }
@@ -184,9 +255,17 @@ async fn legacy_account_is_opened_once() {
     // A loader that skips the reservation gets a break that no mapping can explain.
     let record = json!({"number": "620000000001", "customer": migration.customers[0], "member": "0002", "branch": "0001",
         "currency": "CNY", "product": "personal-current", "balance": "1000"});
-    migration.call("POST", "000000/two/records", json!({"type": "account", "records": [record]})).await;
-    let lenient = migration
-        .extract(("records:", "explained: [{ type: account, field: record, reason: any }]\nrecords:"));
+    migration
+        .call(
+            "POST",
+            "000000/two/records",
+            json!({"type": "account", "records": [record]}),
+        )
+        .await;
+    let lenient = migration.extract((
+        "records:",
+        "explained: [{ type: account, field: record, reason: any }]\nrecords:",
+    ));
     assert!(
         breaks(&lenient, &two)
             .await
@@ -197,7 +276,10 @@ async fn legacy_account_is_opened_once() {
     migration.customers =
         ["unit-2", "unit-1", "unit-2"].map(|unit| migration.world.gateway.customer_of(unit));
     for target in [&one, &two] {
-        assert_ne!(rejections(&migration.extract(UNCHANGED), target).await, NONE);
+        assert_ne!(
+            rejections(&migration.extract(UNCHANGED), target).await,
+            NONE
+        );
         assert_eq!(migration.open_accounts().await.len(), 0);
     }
 
@@ -213,17 +295,28 @@ async fn goes_live_only_as_reconciled() {
     let target = migration.start("one").await;
     let full = migration.extract(UNCHANGED);
     let generous = migration.extract(("product:", "overdraft_limit: '5', product:"));
-    let delta = Extract { is_delta: true, ..full.clone() };
-    let empty_delta = Extract { is_delta: true, ..migration.extract(UNCHANGED) };
+    let delta = Extract {
+        is_delta: true,
+        ..full.clone()
+    };
+    let empty_delta = Extract {
+        is_delta: true,
+        ..migration.extract(UNCHANGED)
+    };
     File::create(empty_delta.dir.join("ACCT")).unwrap();
     let assert_insufficient = async |delta: &Extract| {
-        let error = reconcile(delta, &target, Scope::Takeover, &mut Vec::new()).await.unwrap_err();
+        let error = reconcile(delta, &target, Scope::Takeover, &mut Vec::new())
+            .await
+            .unwrap_err();
         assert!(error.0.contains("reconcile a full extract"), "{error}");
     };
 
     // A field that only the load's mapping fills.
     rejections(&generous, &target).await;
-    assert_eq!(breaks(&full, &target).await, ["account overdraft_limit: 0, 5.00"; 3]);
+    assert_eq!(
+        breaks(&full, &target).await,
+        ["account overdraft_limit: 0, 5.00"; 3]
+    );
 
     // A delta vouches neither for the full extract nor for another delta.
     rejections(&full, &target).await;
@@ -237,21 +330,41 @@ async fn goes_live_only_as_reconciled() {
     // A later break voids a clean result.
     assert_eq!(breaks(&full, &target).await, NONE);
     assert_ne!(breaks(&generous, &target).await, NONE);
-    assert!(target.status().await.unwrap().iter().all(|unit| !unit.is_reconciled));
+    assert!(
+        target
+            .status()
+            .await
+            .unwrap()
+            .iter()
+            .all(|unit| !unit.is_reconciled)
+    );
 
     // So does a later load, even in the unit that gets no record of it.
     assert_eq!(breaks(&full, &target).await, NONE);
     let revision = target.status().await.unwrap()[0].revision;
     rejections(&empty_delta, &target).await;
     let stale = migration
-        .call("PUT", "000000/one/reconciliation", json!({"revision": revision, "is_clean": true}))
+        .call(
+            "PUT",
+            "000000/one/reconciliation",
+            json!({"revision": revision, "is_clean": true}),
+        )
         .await;
-    assert!(stale.text("detail").contains("took records during the reconciliation"));
+    assert!(
+        stale
+            .text("detail")
+            .contains("took records during the reconciliation")
+    );
     migration.assert_cannot_go_live("one").await;
 
     // A delayed batch cannot come between the final reconciliation and the switch.
     assert_eq!(breaks(&empty_delta, &target).await, NONE);
-    let error = load(&empty_delta, &target, false, &mut Vec::new()).await.unwrap_err();
-    assert!(error.0.contains("after its final reconciliation"), "{error}");
+    let error = load(&empty_delta, &target, false, &mut Vec::new())
+        .await
+        .unwrap_err();
+    assert!(
+        error.0.contains("after its final reconciliation"),
+        "{error}"
+    );
     target.set_state(ImportState::Live).await.unwrap();
 }

@@ -61,7 +61,10 @@ impl Bank {
 
     /// Adds a remote unit, identified by one of its slots, to the units file.
     pub(crate) fn add_remote_unit(&self, unit: &str, slot: u16) {
-        self.set("remote_units", serde_json::json!([{"unit": unit, "application": DATABASE, "slot": slot}]));
+        self.set(
+            "remote_units",
+            serde_json::json!([{"unit": unit, "application": DATABASE, "slot": slot}]),
+        );
     }
 
     /// Replaces one field of the units file.
@@ -85,7 +88,11 @@ impl Bank {
     }
 
     pub(crate) async fn start(&mut self) {
-        let log = std::fs::OpenOptions::new().create(true).append(true).open(self.log_path()).unwrap();
+        let log = std::fs::OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(self.log_path())
+            .unwrap();
         let child = self
             .command(&["--listen", &self.address.to_string()])
             .args(IDENTITY_ARGS)
@@ -101,9 +108,22 @@ impl Bank {
         let url = format!("https://{}/readyz", self.address);
         let http = dujiang_sdk::testing::gateway_client();
         wait_for("the bank is ready", || {
-            let exit = self.child.as_mut().and_then(|child| child.try_wait().unwrap());
-            assert!(exit.is_none(), "the bank exited during startup with {exit:?}:\n{}", self.log());
-            async { http.get(&url).send().await.ok().filter(|response| response.status().is_success()) }
+            let exit = self
+                .child
+                .as_mut()
+                .and_then(|child| child.try_wait().unwrap());
+            assert!(
+                exit.is_none(),
+                "the bank exited during startup with {exit:?}:\n{}",
+                self.log()
+            );
+            async {
+                http.get(&url)
+                    .send()
+                    .await
+                    .ok()
+                    .filter(|response| response.status().is_success())
+            }
         })
         .await;
     }
@@ -113,7 +133,11 @@ impl Bank {
         let mut command = Command::new(env!("CARGO_BIN_EXE_dujiang-bank"));
         let identity = dujiang_sdk::testing::instance_identity(&self.dir, DATABASE);
         command.args(args).arg("--units").arg(&self.units);
-        command.arg("--secret").arg(self.dir.join("secret")).arg("--identity").arg(identity);
+        command
+            .arg("--secret")
+            .arg(self.dir.join("secret"))
+            .arg("--identity")
+            .arg(identity);
         command
     }
 
@@ -122,7 +146,10 @@ impl Bank {
         let identity = dujiang_sdk::testing::instance_identity(&self.dir, DATABASE);
         let (bank, secret) = (dujiang_bank::Bank::default(), self.dir.join("secret"));
         wait_for("the unit's database answers", || async {
-            dujiang_sdk::local_primaries(&bank, &self.units, &secret, &identity).await.unwrap().pop()
+            dujiang_sdk::local_primaries(&bank, &self.units, &secret, &identity)
+                .await
+                .unwrap()
+                .pop()
         })
         .await
     }
@@ -130,9 +157,19 @@ impl Bank {
     /// Seeds the local units and returns the new account numbers.
     pub(crate) async fn seed(&self, accounts: usize) -> Vec<String> {
         let mut command = self.command(&["seed", "--accounts", &accounts.to_string()]);
-        let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8(output.stdout).unwrap().lines().map(str::to_owned).collect()
+        let output = tokio::task::spawn_blocking(move || command.output().unwrap())
+            .await
+            .unwrap();
+        assert!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        String::from_utf8(output.stdout)
+            .unwrap()
+            .lines()
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Runs `dujiang-bank journal` and returns stdout or stderr. Retries while the database is unavailable.
@@ -147,12 +184,21 @@ impl Bank {
             } else {
                 self.command(&args)
             };
-            let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
+            let output = tokio::task::spawn_blocking(move || command.output().unwrap())
+                .await
+                .unwrap();
             let text = |bytes| String::from_utf8(bytes).unwrap();
             let (stdout, stderr) = (text(output.stdout), text(output.stderr));
-            let unavailable =
-                ["unit.unavailable", "no unit is at home"].iter().any(|why| stderr.contains(why));
-            (!unavailable).then(|| if output.status.success() { Ok(stdout) } else { Err(stderr) })
+            let unavailable = ["unit.unavailable", "no unit is at home"]
+                .iter()
+                .any(|why| stderr.contains(why));
+            (!unavailable).then(|| {
+                if output.status.success() {
+                    Ok(stdout)
+                } else {
+                    Err(stderr)
+                }
+            })
         })
         .await
     }
@@ -161,8 +207,13 @@ impl Bank {
     pub(crate) async fn audit(&self) -> (Option<i32>, serde_json::Value) {
         wait_for("the audit completes", || async {
             let mut command = self.command(&["audit", "-o", "json"]);
-            let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
-            Some((output.status.code(), serde_json::from_slice(&output.stdout).ok()?))
+            let output = tokio::task::spawn_blocking(move || command.output().unwrap())
+                .await
+                .unwrap();
+            Some((
+                output.status.code(),
+                serde_json::from_slice(&output.stdout).ok()?,
+            ))
         })
         .await
     }
@@ -184,7 +235,9 @@ impl Bank {
     pub(crate) async fn stop(&mut self) -> Option<i32> {
         self.signal(Signal::SIGTERM);
         let mut child = self.child.take().unwrap();
-        tokio::task::spawn_blocking(move || child.wait().unwrap().code()).await.unwrap()
+        tokio::task::spawn_blocking(move || child.wait().unwrap().code())
+            .await
+            .unwrap()
     }
 }
 

@@ -113,7 +113,10 @@ impl Gateway {
         let address = listener.local_addr().unwrap();
         let own = dujiang_sdk::testing::authority().identity("dc/a/gateway");
         let acceptor = Acceptor::new(&own, AllowedPeers::roles(&[Role::Application])).unwrap();
-        let secured = Mesh { listener: TcpListener::bind("127.0.0.1:0").await.unwrap(), acceptor };
+        let secured = Mesh {
+            listener: TcpListener::bind("127.0.0.1:0").await.unwrap(),
+            acceptor,
+        };
         let mesh = secured.local_addr().unwrap();
         let shared = Arc::new(Shared::default());
         let http = dujiang_pki::plain_http_client().build().unwrap();
@@ -125,7 +128,16 @@ impl Gateway {
             tokio::spawn(async move { axum::serve(listener, router).await.unwrap() }),
             tokio::spawn(async move { axum::serve(secured, same).await.unwrap() }),
         ];
-        Self { caller: Caller { address, http, token: super::tokens::DEFAULT.clone() }, mesh, shared, tasks }
+        Self {
+            caller: Caller {
+                address,
+                http,
+                token: super::tokens::DEFAULT.clone(),
+            },
+            mesh,
+            shared,
+            tasks,
+        }
     }
 
     /// URL of the mTLS listener.
@@ -134,12 +146,26 @@ impl Gateway {
     }
 
     pub(crate) fn route(&self, unit: &str, slots: &str, address: SocketAddr) {
-        let route = Route { slots: slots.parse().unwrap(), epoch: 1, address };
-        self.shared.routes.write().unwrap().insert(unit.to_owned(), route);
+        let route = Route {
+            slots: slots.parse().unwrap(),
+            epoch: 1,
+            address,
+        };
+        self.shared
+            .routes
+            .write()
+            .unwrap()
+            .insert(unit.to_owned(), route);
     }
 
     pub(crate) fn set_epoch(&self, unit: &str, epoch: u64) {
-        self.shared.routes.write().unwrap().get_mut(unit).unwrap().epoch = epoch;
+        self.shared
+            .routes
+            .write()
+            .unwrap()
+            .get_mut(unit)
+            .unwrap()
+            .epoch = epoch;
     }
 
     pub(crate) fn set_faults(&self, faults: Faults) {
@@ -157,14 +183,22 @@ impl Gateway {
 
     /// Whether a legacy number was looked up in the directory.
     pub(crate) fn has_resolved(&self, alias: &str) -> bool {
-        self.shared.aliases.read().unwrap().iter().any(|resolved| resolved == alias)
+        self.shared
+            .aliases
+            .read()
+            .unwrap()
+            .iter()
+            .any(|resolved| resolved == alias)
     }
 
     /// Returns an unused customer ID that routes to `unit`.
     pub(crate) fn customer_of(&self, unit: &str) -> String {
         let slots = self.shared.routes.read().unwrap()[unit].slots;
         loop {
-            let customer = format!("c-{}", self.shared.customers.fetch_add(1, Ordering::Relaxed));
+            let customer = format!(
+                "c-{}",
+                self.shared.customers.fetch_add(1, Ordering::Relaxed)
+            );
             if slots.contains(slot_of(customer.as_bytes())) {
                 return customer;
             }
@@ -174,19 +208,30 @@ impl Gateway {
     /// Returns a valid but nonexistent account number that routes to `unit`.
     pub(crate) fn missing_account_of(&self, unit: &str) -> String {
         let slots = self.shared.routes.read().unwrap()[unit].slots;
-        AccountNumber::new(slots.first, 999_999_999_999).unwrap().to_string()
+        AccountNumber::new(slots.first, 999_999_999_999)
+            .unwrap()
+            .to_string()
     }
 }
 
 impl Caller {
     /// The same client with another token; an empty one sends no `Authorization` header.
     pub(crate) fn with_token(&self, token: &str) -> Self {
-        Self { token: token.to_owned(), ..self.clone() }
+        Self {
+            token: token.to_owned(),
+            ..self.clone()
+        }
     }
 
     pub(crate) fn request(&self, method: &str, path: &str) -> reqwest::RequestBuilder {
-        let request = self.http.request(method.parse().unwrap(), format!("{}{path}", self.url()));
-        if self.token.is_empty() { request } else { request.bearer_auth(&self.token) }
+        let request = self
+            .http
+            .request(method.parse().unwrap(), format!("{}{path}", self.url()));
+        if self.token.is_empty() {
+            request
+        } else {
+            request.bearer_auth(&self.token)
+        }
     }
 
     pub(crate) fn url(&self) -> String {
@@ -218,15 +263,27 @@ impl Caller {
             request = request.header(*name, *value);
         }
         if let Some(body) = body {
-            request = request.header("content-type", "application/json").body(body);
+            request = request
+                .header("content-type", "application/json")
+                .body(body);
         }
         let response = request.send().await.unwrap();
         let status = response.status().as_u16();
-        let header = |name| response.headers().get(name).map(|value| value.to_str().unwrap().to_owned());
+        let header = |name| {
+            response
+                .headers()
+                .get(name)
+                .map(|value| value.to_str().unwrap().to_owned())
+        };
         let replayed = header("idempotency-replayed").is_some_and(|value| value == "true");
         let media_type = header("content-type").unwrap_or_default();
         let body = serde_json::from_slice(&response.bytes().await.unwrap()).unwrap_or(Value::Null);
-        ApiResponse { status, body, replayed, media_type }
+        ApiResponse {
+            status,
+            body,
+            replayed,
+            media_type,
+        }
     }
 
     /// Posts or fetches an XML document; returns the status and body.
@@ -240,7 +297,10 @@ impl Caller {
                 .body(xml),
         };
         let response = request.send().await.unwrap();
-        (response.status().as_u16(), response.bytes().await.unwrap().to_vec())
+        (
+            response.status().as_u16(),
+            response.bytes().await.unwrap().to_vec(),
+        )
     }
 }
 
@@ -249,7 +309,11 @@ fn slot(path: &str) -> Option<Slot> {
     let (_v1, kind, key) = (segments.next()?, segments.next()?, segments.next()?);
     match kind {
         "customers" | "products" | "rates" | "members" | "aliases" => Some(slot_of(key.as_bytes())),
-        "imports" => key.get(..5)?.parse::<SlotRange>().ok().map(|range| range.first),
+        "imports" => key
+            .get(..5)?
+            .parse::<SlotRange>()
+            .ok()
+            .map(|range| range.first),
         "accounts" | "messages" => key.parse().ok().map(AccountNumber::slot),
         _ => None,
     }
@@ -261,15 +325,28 @@ async fn forward(
     mut request: Request,
 ) -> Response {
     let path = request.uri().path().to_owned();
-    if let ["", "v1", kind @ ("accounts" | "messages"), key, ..] = path.split('/').collect::<Vec<_>>()[..]
+    if let ["", "v1", kind @ ("accounts" | "messages"), key, ..] =
+        path.split('/').collect::<Vec<_>>()[..]
         && is_alias(key, 18)
     {
-        let lookup =
-            Request::get(format!("/v1/aliases/{key}?prefix=/v1/{kind}/")).body(Body::empty()).unwrap();
-        let body =
-            to_bytes(send_to_unit(&shared, &http, lookup).await.into_body(), usize::MAX).await.unwrap();
-        if let Some(account) = serde_json::from_slice::<Value>(&body).unwrap_or_default()["key"].as_str() {
-            *request.uri_mut() = request.uri().to_string().replacen(key, account, 1).parse().unwrap();
+        let lookup = Request::get(format!("/v1/aliases/{key}?prefix=/v1/{kind}/"))
+            .body(Body::empty())
+            .unwrap();
+        let body = to_bytes(
+            send_to_unit(&shared, &http, lookup).await.into_body(),
+            usize::MAX,
+        )
+        .await
+        .unwrap();
+        if let Some(account) =
+            serde_json::from_slice::<Value>(&body).unwrap_or_default()["key"].as_str()
+        {
+            *request.uri_mut() = request
+                .uri()
+                .to_string()
+                .replacen(key, account, 1)
+                .parse()
+                .unwrap();
         }
     }
     send_to_unit(&shared, &http, request).await
@@ -284,26 +361,41 @@ async fn send_to_unit(shared: &Shared, http: &reqwest::Client, request: Request)
     let (unit, route) = {
         let routes = shared.routes.read().unwrap();
         let by_slot = slot(parts.uri.path());
-        let owner = routes.iter().find(|(_, route)| by_slot.is_some_and(|slot| route.slots.contains(slot)));
+        let owner = routes
+            .iter()
+            .find(|(_, route)| by_slot.is_some_and(|slot| route.slots.contains(slot)));
         // Without a key any instance will do.
         let (unit, route) = owner.or_else(|| routes.iter().next()).unwrap();
         (unit.clone(), route.clone())
     };
     let body = to_bytes(body, usize::MAX).await.unwrap();
     let send = || {
-        let mut request = http.request(parts.method.clone(), format!("https://{}{path}", route.address));
+        let mut request = http.request(
+            parts.method.clone(),
+            format!("https://{}{path}", route.address),
+        );
         for (name, value) in &parts.headers {
             if name != "host" && name != "content-length" {
                 request = request.header(name, value);
             }
         }
-        request.header("dujiang-unit", &unit).header("dujiang-epoch", route.epoch).body(body.clone()).send()
+        request
+            .header("dujiang-unit", &unit)
+            .header("dujiang-epoch", route.epoch)
+            .body(body.clone())
+            .send()
     };
     let lost = || StatusCode::BAD_GATEWAY.into_response();
     let faults = *shared.faults.read().unwrap();
     let draw = if path.starts_with("/v1/messages/") {
         shared.messages.fetch_add(1, Ordering::Relaxed);
-        drop(shared.is_stalled.subscribe().wait_for(|is_stalled| !is_stalled).await);
+        drop(
+            shared
+                .is_stalled
+                .subscribe()
+                .wait_for(|is_stalled| !is_stalled)
+                .await,
+        );
         // Deterministic, evenly distributed sampling.
         shared.count.fetch_add(1, Ordering::Relaxed) * 37 % 100
     } else {
@@ -324,7 +416,9 @@ async fn send_to_unit(shared: &Shared, http: &reqwest::Client, request: Request)
 }
 
 async fn relay(response: reqwest::Result<reqwest::Response>) -> Response {
-    let Ok(response) = response else { return StatusCode::BAD_GATEWAY.into_response() };
+    let Ok(response) = response else {
+        return StatusCode::BAD_GATEWAY.into_response();
+    };
     let mut builder = Response::builder().status(response.status());
     for (name, value) in response.headers() {
         builder = builder.header(name, value);

@@ -29,7 +29,10 @@ pub(crate) struct Audit {
 
 impl Audit {
     pub(crate) fn count(&self, kind: &str, state: &str) -> usize {
-        self.postings.get(&(kind.to_owned(), state.to_owned())).copied().unwrap_or(0)
+        self.postings
+            .get(&(kind.to_owned(), state.to_owned()))
+            .copied()
+            .unwrap_or(0)
     }
 }
 
@@ -42,7 +45,10 @@ pub(crate) async fn audit(world: &World) -> Audit {
     let mut sessions = Vec::new();
     for unit in &world.units {
         let admin = unit.postgres.admin().await;
-        admin.batch_execute("BEGIN; LOCK TABLE postings IN EXCLUSIVE MODE").await.unwrap();
+        admin
+            .batch_execute("BEGIN; LOCK TABLE postings IN EXCLUSIVE MODE")
+            .await
+            .unwrap();
         sessions.push(admin);
     }
     for session in &sessions {
@@ -70,7 +76,10 @@ pub(crate) async fn audit(world: &World) -> Audit {
         };
         in_flight += if is_in_flight { i128::from(*amount) } else { 0 };
     }
-    assert_eq!(audit.in_transit, in_flight, "in_transit equals the in-flight transfers");
+    assert_eq!(
+        audit.in_transit, in_flight,
+        "in_transit equals the in-flight transfers"
+    );
     let houses = audit.cash + audit.in_transit + audit.suspense + audit.clearing + audit.nostro;
     assert_eq!(houses + audit.customers, 0, "money is conserved");
     audit
@@ -79,12 +88,18 @@ pub(crate) async fn audit(world: &World) -> Audit {
 /// Amount and state of transfers, by the paying side's posting.
 type Transfers = BTreeMap<uuid::Uuid, (i64, String)>;
 
-async fn audit_unit(client: &Client, audit: &mut Audit, outgoing: &mut Transfers, arrived: &mut Transfers) {
+async fn audit_unit(
+    client: &Client,
+    audit: &mut Audit,
+    outgoing: &mut Transfers,
+    arrived: &mut Transfers,
+) {
     let mut by_posting: BTreeMap<uuid::Uuid, (i128, usize)> = BTreeMap::new();
     let mut by_account: BTreeMap<String, i128> = BTreeMap::new();
     let sql = "SELECT posting, account, amount_minor, balance_after FROM entries ORDER BY entry";
     for row in client.query(sql, &[]).await.unwrap() {
-        let (posting, account, amount): (uuid::Uuid, String, i64) = (row.get(0), row.get(1), row.get(2));
+        let (posting, account, amount): (uuid::Uuid, String, i64) =
+            (row.get(0), row.get(1), row.get(2));
         let sum = by_posting.entry(posting).or_default();
         *sum = (sum.0 + i128::from(amount), sum.1 + 1);
         let balance = by_account.entry(account.clone()).or_default();
@@ -94,7 +109,10 @@ async fn audit_unit(client: &Client, audit: &mut Audit, outgoing: &mut Transfers
         }
     }
     for (posting, (sum, count)) in &by_posting {
-        assert!(*sum == 0 && *count >= 2, "{posting} has {count} entries that sum to {sum}");
+        assert!(
+            *sum == 0 && *count >= 2,
+            "{posting} has {count} entries that sum to {sum}"
+        );
     }
     audit.cash += by_account.remove("cash").unwrap_or(0);
     audit.in_transit += by_account.remove("in_transit").unwrap_or(0);
@@ -102,35 +120,64 @@ async fn audit_unit(client: &Client, audit: &mut Audit, outgoing: &mut Transfers
     let clearing = by_account.remove("clearing").unwrap_or(0);
     audit.clearing += clearing;
     audit.nostro += by_account.remove("nostro").unwrap_or(0);
-    for row in client.query("SELECT account, balance_minor, limit_minor FROM accounts", &[]).await.unwrap() {
+    for row in client
+        .query(
+            "SELECT account, balance_minor, limit_minor FROM accounts",
+            &[],
+        )
+        .await
+        .unwrap()
+    {
         let (account, balance, limit): (String, i64, i64) = (row.get(0), row.get(1), row.get(2));
-        assert_eq!(by_account.remove(&account).unwrap_or(0), i128::from(balance), "balance of {account}");
+        assert_eq!(
+            by_account.remove(&account).unwrap_or(0),
+            i128::from(balance),
+            "balance of {account}"
+        );
         assert!(balance >= limit, "{account} is below its limit");
         audit.customers += i128::from(balance);
     }
-    assert!(by_account.is_empty(), "entries of unknown accounts: {by_account:?}");
+    assert!(
+        by_account.is_empty(),
+        "entries of unknown accounts: {by_account:?}"
+    );
     let sql = "
         SELECT accounts.account FROM accounts LEFT JOIN holds USING (account) GROUP BY accounts.account
         HAVING held_minor <> coalesce(sum(holds.amount_minor) FILTER (WHERE holds.state = 'open'), 0)";
-    assert!(client.query(sql, &[]).await.unwrap().is_empty(), "held_minor equals the open holds");
+    assert!(
+        client.query(sql, &[]).await.unwrap().is_empty(),
+        "held_minor equals the open holds"
+    );
     let sql = "SELECT count(*) FROM recalls WHERE state = 'pending'";
     audit.recalls += client.query_one(sql, &[]).await.unwrap().get::<_, i64>(0);
     let mut in_flight = 0;
     let sql = "SELECT posting, kind, state, amount_minor, peer_posting FROM postings";
     for row in client.query(sql, &[]).await.unwrap() {
-        let (posting, kind, state): (uuid::Uuid, String, String) = (row.get(0), row.get(1), row.get(2));
-        assert!(by_posting.contains_key(&posting), "{posting} has no entries");
+        let (posting, kind, state): (uuid::Uuid, String, String) =
+            (row.get(0), row.get(1), row.get(2));
+        assert!(
+            by_posting.contains_key(&posting),
+            "{posting} has no entries"
+        );
         if kind == "transfer_out" {
             outgoing.insert(posting, (row.get(3), state.clone()));
         }
-        let peer = row.get::<_, Option<uuid::Uuid>>(4).filter(|_| kind == "transfer_in");
+        let peer = row
+            .get::<_, Option<uuid::Uuid>>(4)
+            .filter(|_| kind == "transfer_in");
         if let Some(peer) = peer {
-            assert!(arrived.insert(peer, (row.get(3), state.clone())).is_none(), "{peer} has arrived twice");
+            assert!(
+                arrived.insert(peer, (row.get(3), state.clone())).is_none(),
+                "{peer} has arrived twice"
+            );
         }
         if kind == "payment_out" && state == "in_transit" {
             in_flight += i128::from(row.get::<_, i64>(3));
         }
         *audit.postings.entry((kind, state)).or_default() += 1;
     }
-    assert_eq!(clearing, in_flight, "clearing equals the in-flight payments");
+    assert_eq!(
+        clearing, in_flight,
+        "clearing equals the in-flight payments"
+    );
 }

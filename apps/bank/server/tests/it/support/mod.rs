@@ -46,7 +46,10 @@ impl ApiResponse {
     }
 
     pub(crate) fn text(&self, field: &str) -> String {
-        self.body[field].as_str().unwrap_or_else(|| panic!("no {field} in {self:?}")).to_owned()
+        self.body[field]
+            .as_str()
+            .unwrap_or_else(|| panic!("no {field} in {self:?}"))
+            .to_owned()
     }
 }
 
@@ -108,7 +111,11 @@ impl World {
         for unit in &mut units {
             unit.bank.start().await;
         }
-        Self { dir, gateway, units }
+        Self {
+            dir,
+            gateway,
+            units,
+        }
     }
 
     /// Sends a POST, retrying until the outcome is final.
@@ -127,7 +134,14 @@ impl World {
 
     /// A token of the customer who owns the account.
     pub(crate) async fn owner(&self, account: &str) -> String {
-        tokens::token("customer", "", &self.get(&format!("/v1/accounts/{account}")).await.text("customer"))
+        tokens::token(
+            "customer",
+            "",
+            &self
+                .get(&format!("/v1/accounts/{account}"))
+                .await
+                .text("customer"),
+        )
     }
 
     pub(crate) async fn post_as(&self, token: &str, path: &str, body: Value) -> ApiResponse {
@@ -153,7 +167,9 @@ impl World {
     ) -> ApiResponse {
         let caller = self.gateway.with_token(token);
         wait_for("an outcome", || async {
-            let response = caller.call(method, path, Some(key), Some(body.to_string())).await;
+            let response = caller
+                .call(method, path, Some(key), Some(body.to_string()))
+                .await;
             response.is_outcome().then_some(response)
         })
         .await
@@ -161,7 +177,9 @@ impl World {
 
     /// Sends once.
     pub(crate) async fn post_once(&self, path: &str, key: &str, body: Value) -> ApiResponse {
-        self.gateway.call("POST", path, Some(key), Some(body.to_string())).await
+        self.gateway
+            .call("POST", path, Some(key), Some(body.to_string()))
+            .await
     }
 
     pub(crate) async fn get(&self, path: &str) -> ApiResponse {
@@ -175,7 +193,11 @@ impl World {
     /// Metrics of the first unit's bank.
     pub(crate) async fn metrics(&self) -> String {
         let url = format!("https://{}/metrics", self.units[0].bank.address());
-        let response = dujiang_sdk::testing::gateway_client().get(url).send().await.unwrap();
+        let response = dujiang_sdk::testing::gateway_client()
+            .get(url)
+            .send()
+            .await
+            .unwrap();
         response.text().await.unwrap()
     }
 
@@ -186,17 +208,28 @@ impl World {
         let body = serde_json::json!({"name": "Li Bing"}).to_string();
         // Retry until migrations finish.
         wait_for("customer opened", || async {
-            let response = self.gateway.call("PUT", &path, Some(&fresh_key()), Some(body.clone())).await;
+            let response = self
+                .gateway
+                .call("PUT", &path, Some(&fresh_key()), Some(body.clone()))
+                .await;
             (response.status == 201).then_some(())
         })
         .await;
         let body = serde_json::json!({"currency": "CNY", "limit_minor": limit_minor});
-        let opened = self.post(&format!("{path}/accounts"), &fresh_key(), body).await;
+        let opened = self
+            .post(&format!("{path}/accounts"), &fresh_key(), body)
+            .await;
         assert_eq!(opened.status, 201, "{opened:?}");
         let account = opened.text("account");
         if minor > 0 {
             let body = serde_json::json!({"amount": amount(minor)});
-            let paid = self.post(&format!("/v1/accounts/{account}/deposits"), &fresh_key(), body).await;
+            let paid = self
+                .post(
+                    &format!("/v1/accounts/{account}/deposits"),
+                    &fresh_key(),
+                    body,
+                )
+                .await;
             assert_eq!(paid.status, 201, "{paid:?}");
         }
         account
@@ -211,18 +244,37 @@ impl World {
         );
         let slot = usize::from(dujiang_routing::slot_of(number.as_bytes()).get());
         let unit = &self.units[slot * self.units.len() / 16_384];
-        unit.postgres.admin().await.batch_execute(&sql).await.unwrap();
+        unit.postgres
+            .admin()
+            .await
+            .batch_execute(&sql)
+            .await
+            .unwrap();
     }
 
-    pub(crate) async fn transfer(&self, key: &str, from: &str, to: &str, minor: i64) -> ApiResponse {
+    pub(crate) async fn transfer(
+        &self,
+        key: &str,
+        from: &str,
+        to: &str,
+        minor: i64,
+    ) -> ApiResponse {
         let body = serde_json::json!({"to": to, "amount": amount(minor)});
-        self.post(&format!("/v1/accounts/{from}/transfers"), key, body).await
+        self.post(&format!("/v1/accounts/{from}/transfers"), key, body)
+            .await
     }
 
     /// Sends once.
-    pub(crate) async fn transfer_once(&self, key: &str, from: &str, to: &str, minor: i64) -> ApiResponse {
+    pub(crate) async fn transfer_once(
+        &self,
+        key: &str,
+        from: &str,
+        to: &str,
+        minor: i64,
+    ) -> ApiResponse {
         let body = serde_json::json!({"to": to, "amount": amount(minor)});
-        self.post_once(&format!("/v1/accounts/{from}/transfers"), key, body).await
+        self.post_once(&format!("/v1/accounts/{from}/transfers"), key, body)
+            .await
     }
 
     pub(crate) async fn balance(&self, account: &str) -> i64 {
@@ -232,9 +284,16 @@ impl World {
     }
 
     /// Waits until the posting is in the state.
-    pub(crate) async fn await_state(&self, account: &str, posting: &str, state: &str) -> ApiResponse {
+    pub(crate) async fn await_state(
+        &self,
+        account: &str,
+        posting: &str,
+        state: &str,
+    ) -> ApiResponse {
         wait_for(&format!("{posting} {state}"), || async {
-            let response = self.get(&format!("/v1/accounts/{account}/postings/{posting}")).await;
+            let response = self
+                .get(&format!("/v1/accounts/{account}/postings/{posting}"))
+                .await;
             (response.body["state"] == state).then_some(response)
         })
         .await

@@ -56,7 +56,11 @@ impl EtcdServer {
         let authority = TestCa::default();
         for _ in 0..START_ATTEMPTS {
             let mut servers = [Self::prepare(&authority), Self::prepare(&authority)];
-            let cluster = format!("one={},two={}", servers[0].peer_endpoint(), servers[1].peer_endpoint());
+            let cluster = format!(
+                "one={},two={}",
+                servers[0].peer_endpoint(),
+                servers[1].peer_endpoint()
+            );
             for (server, name) in servers.iter_mut().zip(["one", "two"]) {
                 let quota = quota_bytes.to_string();
                 let options = [
@@ -78,7 +82,14 @@ impl EtcdServer {
     fn prepare(authority: &TestCa) -> Self {
         let (client_port, peer_port) = (free_port(), free_port());
         let (authority, dir) = (authority.clone(), tempfile::tempdir().unwrap());
-        let server = Self { authority, dir, client_port, peer_port, options: Vec::new(), child: None };
+        let server = Self {
+            authority,
+            dir,
+            client_port,
+            peer_port,
+            options: Vec::new(),
+            child: None,
+        };
         server.certify();
         server
     }
@@ -98,7 +109,10 @@ impl EtcdServer {
 
     /// Issues a new certificate, which a running server reloads.
     pub(crate) fn certify(&self) {
-        self.authority.bundle("dc/a/store").write(&self.identity_file()).unwrap();
+        self.authority
+            .bundle("dc/a/store")
+            .write(&self.identity_file())
+            .unwrap();
     }
 
     /// The certificate files for etcd and etcdctl.
@@ -112,7 +126,9 @@ impl EtcdServer {
     }
 
     pub(crate) async fn connect(&self) -> EtcdStore {
-        EtcdStore::connect(&[self.endpoint().as_str()], &self.client()).await.unwrap()
+        EtcdStore::connect(&[self.endpoint().as_str()], &self.client())
+            .await
+            .unwrap()
     }
 
     /// SIGKILL.
@@ -125,7 +141,9 @@ impl EtcdServer {
 
     /// SIGTERM, and waits for it to end.
     pub(crate) async fn stop(&mut self) {
-        let Some(mut child) = self.child.take() else { return };
+        let Some(mut child) = self.child.take() else {
+            return;
+        };
         let process = Pid::from_raw(i32::try_from(child.id()).unwrap());
         kill(process, Signal::SIGTERM).unwrap();
         let deadline = Instant::now() + DEADLINE;
@@ -147,8 +165,18 @@ impl EtcdServer {
             .args(["--name", "one", "--log-level", "error"])
             .arg("--data-dir")
             .arg(self.dir.path().join("data"))
-            .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
+            .args([
+                "--listen-client-urls",
+                &client,
+                "--advertise-client-urls",
+                &client,
+            ])
+            .args([
+                "--listen-peer-urls",
+                &peer,
+                "--initial-advertise-peer-urls",
+                &peer,
+            ])
             .args(["--initial-cluster", &format!("one={peer}")])
             .args(self.files().member_options())
             .args(&self.options)
@@ -163,7 +191,10 @@ impl EtcdServer {
             if child.try_wait().unwrap().is_some() {
                 return false;
             }
-            if EtcdStore::connect(&[client.as_str()], &identity).await.is_ok() {
+            if EtcdStore::connect(&[client.as_str()], &identity)
+                .await
+                .is_ok()
+            {
                 return true;
             }
             assert!(Instant::now() < deadline, "etcd does not respond");

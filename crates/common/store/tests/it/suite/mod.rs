@@ -37,14 +37,24 @@ pub(crate) enum Backend {
 impl Fixture {
     pub(crate) async fn redb() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let store = Arc::new(RedbStore::open(dir.path().join("store.redb")).await.unwrap());
-        Self { store, backend: Backend::Redb(dir) }
+        let store = Arc::new(
+            RedbStore::open(dir.path().join("store.redb"))
+                .await
+                .unwrap(),
+        );
+        Self {
+            store,
+            backend: Backend::Redb(dir),
+        }
     }
 
     pub(crate) async fn etcd() -> Self {
         let server = EtcdServer::start().await;
         let store = Arc::new(server.connect().await);
-        Self { store, backend: Backend::Etcd(server) }
+        Self {
+            store,
+            backend: Backend::Etcd(server),
+        }
     }
 
     /// Closes the store cleanly and reopens it.
@@ -53,14 +63,24 @@ impl Fixture {
         drop(store);
         match backend {
             Backend::Redb(dir) => {
-                let store = Arc::new(RedbStore::open(dir.path().join("store.redb")).await.unwrap());
-                Self { store, backend: Backend::Redb(dir) }
+                let store = Arc::new(
+                    RedbStore::open(dir.path().join("store.redb"))
+                        .await
+                        .unwrap(),
+                );
+                Self {
+                    store,
+                    backend: Backend::Redb(dir),
+                }
             }
             Backend::Etcd(mut server) => {
                 server.stop().await;
                 server.restart().await;
                 let store = Arc::new(server.connect().await);
-                Self { store, backend: Backend::Etcd(server) }
+                Self {
+                    store,
+                    backend: Backend::Etcd(server),
+                }
             }
         }
     }
@@ -68,7 +88,9 @@ impl Fixture {
 
 /// Awaits a future, and panics after [`DEADLINE`].
 pub(crate) async fn within<T>(detail: &str, future: impl Future<Output = T>) -> T {
-    timeout(DEADLINE, future).await.unwrap_or_else(|_| panic!("{detail}: not within {DEADLINE:?}"))
+    timeout(DEADLINE, future)
+        .await
+        .unwrap_or_else(|_| panic!("{detail}: not within {DEADLINE:?}"))
 }
 
 /// Commits a transaction that must not conflict.
@@ -91,7 +113,10 @@ pub(crate) async fn next(watch: &mut Watch) -> Batch {
 
 /// The first batch or error of a new watch.
 pub(crate) async fn first(store: &Arc<dyn Store>, prefix: &str, after: Revision) -> Result<Batch> {
-    within("a first batch", async { store.watch(prefix, after).await?.next().await }).await
+    within("a first batch", async {
+        store.watch(prefix, after).await?.next().await
+    })
+    .await
 }
 
 /// `key=value` of a put, `key` of a delete. Checks that the entry's revision is the batch's.

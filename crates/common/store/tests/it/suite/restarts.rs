@@ -42,7 +42,9 @@ pub(crate) async fn data_survives_reopening(fixture: Fixture) {
     store.compact(leased).await.unwrap();
     let fixture = fixture.reopen().await;
     let store = &fixture.store;
-    assert!(matches!(first(store, "", created).await, Err(Error::Compacted { oldest }) if oldest == leased));
+    assert!(
+        matches!(first(store, "", created).await, Err(Error::Compacted { oldest }) if oldest == leased)
+    );
     assert_eq!(first(store, "", leased).await.unwrap().revision, newer);
 }
 
@@ -57,7 +59,11 @@ pub(crate) async fn leases_survive_reopening(fixture: Fixture) {
     let store = &fixture.store;
     store.keep_alive(kept).await.unwrap();
     let mut watch = store.watch("", created).await.unwrap();
-    assert_eq!(describe(&next(&mut watch).await), ["left"], "the lease is not renewed");
+    assert_eq!(
+        describe(&next(&mut watch).await),
+        ["left"],
+        "the lease is not renewed"
+    );
     assert!(store.get("kept").await.unwrap().is_some());
     let another = store.grant(Duration::from_secs(3600)).await.unwrap();
     assert!(another != kept && another != left);
@@ -89,7 +95,14 @@ async fn write(
     while !done.load(Ordering::Relaxed) {
         count += 1;
         let key = format!("{keys}/{count}");
-        match store.transact(Txn::new().put(key.clone(), key.clone()).put("last", key.clone())).await {
+        match store
+            .transact(
+                Txn::new()
+                    .put(key.clone(), key.clone())
+                    .put("last", key.clone()),
+            )
+            .await
+        {
             Ok(outcome) => acknowledge(&key, outcome.committed().unwrap()),
             // The outcome is unknown, so the write is not acknowledged.
             Err(Error::Unavailable { .. }) => {}
@@ -101,10 +114,18 @@ async fn write(
 /// Asserts that all acknowledged writes are present and that the history has no gap.
 async fn check(store: &Arc<dyn Store>, acknowledged: &BTreeMap<String, Revision>) {
     let entries = store.list("w").await.unwrap().entries;
-    let found: BTreeMap<_, _> = entries.into_iter().map(|entry| (entry.key.clone(), entry)).collect();
+    let found: BTreeMap<_, _> = entries
+        .into_iter()
+        .map(|entry| (entry.key.clone(), entry))
+        .collect();
     for (key, revision) in acknowledged {
-        let entry = found.get(key).unwrap_or_else(|| panic!("{key} at {revision} is lost"));
-        assert_eq!((entry.revision, &entry.value[..]), (*revision, key.as_bytes()));
+        let entry = found
+            .get(key)
+            .unwrap_or_else(|| panic!("{key} at {revision} is lost"));
+        assert_eq!(
+            (entry.revision, &entry.value[..]),
+            (*revision, key.as_bytes())
+        );
     }
     let end = put(store, "end", "1").await;
     let mut watch = store.watch("", Revision(0)).await.unwrap();
@@ -112,11 +133,24 @@ async fn check(store: &Arc<dyn Store>, acknowledged: &BTreeMap<String, Revision>
     let mut last = Revision(1);
     while last < end {
         let batch = next(&mut watch).await;
-        assert_eq!(batch.revision, Revision(last.0 + 1), "revisions are contiguous without other writers");
+        assert_eq!(
+            batch.revision,
+            Revision(last.0 + 1),
+            "revisions are contiguous without other writers"
+        );
         last = batch.revision;
-        observed.extend(batch.events.iter().map(|event| (event.key().to_owned(), last)));
+        observed.extend(
+            batch
+                .events
+                .iter()
+                .map(|event| (event.key().to_owned(), last)),
+        );
     }
-    assert!(acknowledged.iter().all(|(key, revision)| observed.get(key) == Some(revision)));
+    assert!(
+        acknowledged
+            .iter()
+            .all(|(key, revision)| observed.get(key) == Some(revision))
+    );
 }
 
 async fn redb_crashes(path: &Path) {
@@ -141,9 +175,13 @@ fn run_child_and_kill(path: &Path, round: usize, kill_after: usize) -> BTreeMap<
     // Drain the pipe: acknowledgements printed before the kill count.
     for line in BufReader::new(child.stdout.take().unwrap()).lines() {
         let line = line.unwrap();
-        let Some(output) = line.split("acknowledged ").nth(1) else { continue };
+        let Some(output) = line.split("acknowledged ").nth(1) else {
+            continue;
+        };
         // The last line may be truncated.
-        let [key, revision, "."] = output.split(' ').collect::<Vec<_>>()[..] else { continue };
+        let [key, revision, "."] = output.split(' ').collect::<Vec<_>>()[..] else {
+            continue;
+        };
         acknowledged.insert(key.to_owned(), Revision(revision.parse().unwrap()));
         if !killed && acknowledged.len() >= kill_after {
             child.kill().unwrap();
@@ -166,7 +204,12 @@ pub(crate) async fn write_until_killed(path: &Path) {
     };
     let writers: Vec<_> = (0..WRITERS)
         .map(|number| {
-            tokio::spawn(write(Arc::clone(&store), format!("w{process}/{number}"), Arc::clone(&done), print))
+            tokio::spawn(write(
+                Arc::clone(&store),
+                format!("w{process}/{number}"),
+                Arc::clone(&done),
+                print,
+            ))
         })
         .collect();
     for writer in writers {
@@ -184,10 +227,18 @@ async fn etcd_crashes(store: &Arc<dyn Store>, mut server: EtcdServer) {
         .map(|number| {
             let (acknowledged, count) = (Arc::clone(&acknowledged), Arc::clone(&count));
             let acknowledge = move |key: &str, revision| {
-                acknowledged.lock().unwrap().insert(key.to_owned(), revision);
+                acknowledged
+                    .lock()
+                    .unwrap()
+                    .insert(key.to_owned(), revision);
                 count.fetch_add(1, Ordering::Relaxed);
             };
-            tokio::spawn(write(Arc::clone(store), format!("w/{number}"), Arc::clone(&done), acknowledge))
+            tokio::spawn(write(
+                Arc::clone(store),
+                format!("w/{number}"),
+                Arc::clone(&done),
+                acknowledge,
+            ))
         })
         .collect();
     for round in 1..=3 {

@@ -19,13 +19,19 @@ pub(crate) async fn tracks_entry_revisions(fixture: Fixture) {
     let created = put(store, "units/a", "1").await;
     assert!(created > start);
     let entry = store.get("units/a").await.unwrap().unwrap();
-    assert_eq!((entry.key.as_str(), &entry.value[..], entry.lease), ("units/a", &b"1"[..], None));
+    assert_eq!(
+        (entry.key.as_str(), &entry.value[..], entry.lease),
+        ("units/a", &b"1"[..], None)
+    );
     assert_eq!((entry.revision, entry.created), (created, created));
 
     let changed = put(store, "units/a", "").await;
     assert!(changed > created);
     let entry = store.get("units/a").await.unwrap().unwrap();
-    assert_eq!((&entry.value[..], entry.revision, entry.created), (&b""[..], changed, created));
+    assert_eq!(
+        (&entry.value[..], entry.revision, entry.created),
+        (&b""[..], changed, created)
+    );
 
     let deleted = commit(store, Txn::new().delete("units/a")).await;
     assert!(deleted > changed);
@@ -43,7 +49,10 @@ pub(crate) async fn no_op_keeps_revision(fixture: Fixture) {
     assert_eq!(commit(store, Txn::new().delete("missing")).await, created);
     assert_eq!(commit(store, Txn::new().check("a", created)).await, created);
     assert_eq!(commit(store, Txn::new()).await, created);
-    let conflict = store.compare_and_set("a", Revision(0), "2".into()).await.unwrap();
+    let conflict = store
+        .compare_and_set("a", Revision(0), "2".into())
+        .await
+        .unwrap();
     assert_eq!(conflict.committed(), None);
     assert_eq!(store.revision().await.unwrap(), created);
     // A delete of a key that exists beside one that does not: one event.
@@ -58,26 +67,48 @@ pub(crate) async fn rejects_requests_over_limits(fixture: Fixture) {
     let long = "k".repeat(KEY_BYTES_MAX + 1);
     let half = vec![0_u8; VALUE_BYTES_MAX];
     let puts = |count| (0..count).fold(Txn::new(), |txn, i| txn.put(format!("k{i}"), "v"));
-    let checks = (0..=TXN_OPS_MAX).fold(Txn::new(), |txn, i| txn.check(format!("k{i}"), Revision(0)));
+    let checks =
+        (0..=TXN_OPS_MAX).fold(Txn::new(), |txn, i| txn.check(format!("k{i}"), Revision(0)));
     for (detail, txn) in [
         ("a long key", Txn::new().put(long.clone(), "v")),
-        ("a large value", Txn::new().put("k", vec![0_u8; VALUE_BYTES_MAX + 1])),
-        ("much in all", Txn::new().put("a", half.clone()).put("b", half.clone()).put("c", "1")),
+        (
+            "a large value",
+            Txn::new().put("k", vec![0_u8; VALUE_BYTES_MAX + 1]),
+        ),
+        (
+            "much in all",
+            Txn::new()
+                .put("a", half.clone())
+                .put("b", half.clone())
+                .put("c", "1"),
+        ),
         ("many writes", puts(TXN_OPS_MAX + 1)),
         ("many checks", checks),
     ] {
-        assert!(matches!(store.transact(txn).await, Err(Error::TooLarge { .. })), "{detail}");
+        assert!(
+            matches!(store.transact(txn).await, Err(Error::TooLarge { .. })),
+            "{detail}"
+        );
     }
     for (detail, txn) in [
         ("an empty key", Txn::new().put("", "v")),
         ("a zero byte", Txn::new().put("a\0b", "v")),
         ("a key twice", Txn::new().put("a", "1").delete("a")),
     ] {
-        assert!(matches!(store.transact(txn).await, Err(Error::Invalid { .. })), "{detail}");
+        assert!(
+            matches!(store.transact(txn).await, Err(Error::Invalid { .. })),
+            "{detail}"
+        );
     }
     assert!(matches!(store.get("").await, Err(Error::Invalid { .. })));
-    assert!(matches!(store.list(&long).await, Err(Error::TooLarge { .. })));
-    assert!(matches!(store.watch(&long, before).await, Err(Error::TooLarge { .. })));
+    assert!(matches!(
+        store.list(&long).await,
+        Err(Error::TooLarge { .. })
+    ));
+    assert!(matches!(
+        store.watch(&long, before).await,
+        Err(Error::TooLarge { .. })
+    ));
     assert_eq!(store.revision().await.unwrap(), before);
 }
 
@@ -89,8 +120,9 @@ pub(crate) async fn accepts_requests_at_limits(fixture: Fixture) {
     let key = |i: usize| format!("{i:0>KEY_BYTES_MAX$}");
     let remaining = TXN_BYTES_MAX - 2 * TXN_OPS_MAX * KEY_BYTES_MAX;
     let value = vec![7_u8; remaining / TXN_OPS_MAX];
-    let full =
-        (0..TXN_OPS_MAX).fold(Txn::new(), |txn, i| txn.check(key(i), Revision(0)).put(key(i), value.clone()));
+    let full = (0..TXN_OPS_MAX).fold(Txn::new(), |txn, i| {
+        txn.check(key(i), Revision(0)).put(key(i), value.clone())
+    });
     let written = commit(store, full).await;
     assert_eq!(store.list("").await.unwrap().entries.len(), TXN_OPS_MAX);
     let batch = next(&mut watch).await;
@@ -107,15 +139,31 @@ pub(crate) async fn lists_prefix_in_order(fixture: Fixture) {
     // More than a page of etcd's.
     let names: BTreeSet<String> = (0..250).map(|i| format!("units/unit-{i}")).collect();
     for chunk in names.iter().collect::<Vec<_>>().chunks(TXN_OPS_MAX) {
-        commit(store, chunk.iter().fold(Txn::new(), |txn, name| txn.put(name.as_str(), "u"))).await;
+        commit(
+            store,
+            chunk
+                .iter()
+                .fold(Txn::new(), |txn, name| txn.put(name.as_str(), "u")),
+        )
+        .await;
     }
-    let last =
-        commit(store, Txn::new().put("unit", "x").put("units", "x").put("units0", "x").put("v", "x")).await;
+    let last = commit(
+        store,
+        Txn::new()
+            .put("unit", "x")
+            .put("units", "x")
+            .put("units0", "x")
+            .put("v", "x"),
+    )
+    .await;
     let listing = store.list("units/").await.unwrap();
     assert_eq!(listing.revision, last);
     assert!(listing.entries.iter().map(|entry| &entry.key).eq(&names));
     assert_eq!(store.list("").await.unwrap().entries.len(), names.len() + 4);
-    assert_eq!(store.list("units").await.unwrap().entries.len(), names.len() + 2);
+    assert_eq!(
+        store.list("units").await.unwrap().entries.len(),
+        names.len() + 2
+    );
     assert_eq!(store.list("missing").await.unwrap().entries, []);
 }
 
@@ -124,7 +172,9 @@ pub(crate) async fn listing_is_snapshot(fixture: Fixture) {
     let done = Arc::new(AtomicBool::new(false));
     let write_all = |round: u32| {
         // Two pages of etcd's, all set in one transaction.
-        (0..TXN_OPS_MAX).fold(Txn::new(), |txn, i| txn.put(format!("k{i:03}"), round.to_string()))
+        (0..TXN_OPS_MAX).fold(Txn::new(), |txn, i| {
+            txn.put(format!("k{i:03}"), round.to_string())
+        })
     };
     commit(store, write_all(0)).await;
     let writer = tokio::spawn({
@@ -142,8 +192,11 @@ pub(crate) async fn listing_is_snapshot(fixture: Fixture) {
     within("listings of several rounds", async {
         while seen.len() < 5 {
             let listing = store.list("k").await.unwrap();
-            let values: BTreeSet<_> =
-                listing.entries.iter().map(|entry| (&entry.value, entry.revision)).collect();
+            let values: BTreeSet<_> = listing
+                .entries
+                .iter()
+                .map(|entry| (&entry.value, entry.revision))
+                .collect();
             assert_eq!((listing.entries.len(), values.len()), (TXN_OPS_MAX, 1));
             let revision = listing.entries[0].revision;
             assert_eq!(listing.revision, revision, "every write sets every key");

@@ -35,10 +35,14 @@ fn spawn_writers(store: &Arc<dyn Store>) -> Vec<JoinHandle<BTreeMap<Revision, Ve
             written
         }
     };
-    (0..WRITERS).map(|number| tokio::spawn(writer(number))).collect()
+    (0..WRITERS)
+        .map(|number| tokio::spawn(writer(number)))
+        .collect()
 }
 
-async fn join(writers: Vec<JoinHandle<BTreeMap<Revision, Vec<String>>>>) -> Vec<(Revision, Vec<String>)> {
+async fn join(
+    writers: Vec<JoinHandle<BTreeMap<Revision, Vec<String>>>>,
+) -> Vec<(Revision, Vec<String>)> {
     let mut written = BTreeMap::new();
     for writer in writers {
         written.extend(within("a writer", writer).await.unwrap());
@@ -48,7 +52,10 @@ async fn join(writers: Vec<JoinHandle<BTreeMap<Revision, Vec<String>>>>) -> Vec<
 }
 
 fn describe_all(batches: &[Batch]) -> Vec<(Revision, Vec<String>)> {
-    batches.iter().map(|batch| (batch.revision, describe(batch))).collect()
+    batches
+        .iter()
+        .map(|batch| (batch.revision, describe(batch)))
+        .collect()
 }
 
 pub(crate) async fn watch_is_ordered_and_complete(fixture: Fixture) {
@@ -89,24 +96,37 @@ pub(crate) async fn batches_events_by_revision(fixture: Fixture) {
     let store = &fixture.store;
     let created = put(store, "units/b", "0").await;
     let mut watch = store.watch("units/", created).await.unwrap();
-    let txn = Txn::new().put("units/c", "1").delete("units/b").put("other", "1").put("units/a", "1");
+    let txn = Txn::new()
+        .put("units/c", "1")
+        .delete("units/b")
+        .put("other", "1")
+        .put("units/a", "1");
     let revision = commit(store, txn).await;
     let batch = next(&mut watch).await;
     assert_eq!(batch.revision, revision);
     assert_eq!(describe(&batch), ["units/a=1", "units/b", "units/c=1"]);
     let listing = store.list("units/").await.unwrap();
     put(store, "units/d", "1").await;
-    assert_eq!(describe(&first(store, "units/", listing.revision).await.unwrap()), ["units/d=1"]);
+    assert_eq!(
+        describe(&first(store, "units/", listing.revision).await.unwrap()),
+        ["units/d=1"]
+    );
 }
 
 pub(crate) async fn never_splits_revision(fixture: Fixture) {
     let store = &fixture.store;
-    let mut watch = store.watch("", store.revision().await.unwrap()).await.unwrap();
+    let mut watch = store
+        .watch("", store.revision().await.unwrap())
+        .await
+        .unwrap();
     let mut revisions = Vec::new();
     // Sizes at which any page of a whole number of MiB ends within a revision.
     for _ in 0..12 {
         let large = vec![1_u8; 100 * 1024];
-        let txn = Txn::new().put("a", large.clone()).put("b", large.clone()).put("c", large);
+        let txn = Txn::new()
+            .put("a", large.clone())
+            .put("b", large.clone())
+            .put("c", large);
         revisions.push(commit(store, txn).await);
     }
     for revision in revisions {
@@ -126,7 +146,10 @@ pub(crate) async fn rejects_compacted_revision(fixture: Fixture) {
     store.compact(deleted).await.unwrap();
     for after in [start, changed] {
         let rejected = first(store, "", after).await;
-        assert!(matches!(rejected, Err(Error::Compacted { oldest }) if oldest == deleted), "{rejected:?}");
+        assert!(
+            matches!(rejected, Err(Error::Compacted { oldest }) if oldest == deleted),
+            "{rejected:?}"
+        );
     }
     assert_eq!(first(store, "", deleted).await.unwrap().revision, last);
     // Compacting what is compacted already, or less, changes nothing; the future cannot be compacted.
@@ -134,7 +157,10 @@ pub(crate) async fn rejects_compacted_revision(fixture: Fixture) {
     store.compact(start).await.unwrap();
     store.compact(Revision(0)).await.unwrap();
     assert_eq!(first(store, "", deleted).await.unwrap().revision, last);
-    assert!(matches!(store.compact(Revision(last.0 + 1)).await, Err(Error::Invalid { .. })));
+    assert!(matches!(
+        store.compact(Revision(last.0 + 1)).await,
+        Err(Error::Invalid { .. })
+    ));
     // Compaction drops history, not entries, and leaves the revision alone.
     assert_eq!(store.revision().await.unwrap(), last);
     assert_eq!(&store.get("a").await.unwrap().unwrap().value[..], b"3");
@@ -144,7 +170,10 @@ pub(crate) async fn rejects_future_revision(fixture: Fixture) {
     let store = &fixture.store;
     let revision = put(store, "a", "1").await;
     let rejected = first(store, "", Revision(revision.0 + 1)).await;
-    assert!(matches!(rejected, Err(Error::Compacted { .. })), "{rejected:?}");
+    assert!(
+        matches!(rejected, Err(Error::Compacted { .. })),
+        "{rejected:?}"
+    );
 }
 
 /// Writes batches of 16 KiB each, far more in all than a watch may hold.
@@ -188,11 +217,23 @@ pub(crate) async fn slow_reader_gets_compaction_error(fixture: Fixture) {
             Err(end) => break end,
         }
     };
-    assert!(held <= LARGE_WRITES / 3, "it held {held} of {LARGE_WRITES} batches");
-    assert!(matches!(end, Error::Compacted { oldest } if oldest == last), "{end:?}");
-    assert!(matches!(watch.next().await, Err(Error::Closed)), "an error ends the watch");
+    assert!(
+        held <= LARGE_WRITES / 3,
+        "it held {held} of {LARGE_WRITES} batches"
+    );
+    assert!(
+        matches!(end, Error::Compacted { oldest } if oldest == last),
+        "{end:?}"
+    );
+    assert!(
+        matches!(watch.next().await, Err(Error::Closed)),
+        "an error ends the watch"
+    );
     // Recover by listing and watching from the listing's revision.
     let listing = store.list("").await.unwrap();
     let newer = put(store, "newer", "1").await;
-    assert_eq!(first(store, "", listing.revision).await.unwrap().revision, newer);
+    assert_eq!(
+        first(store, "", listing.revision).await.unwrap().revision,
+        newer
+    );
 }

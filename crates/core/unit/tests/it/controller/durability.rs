@@ -8,9 +8,20 @@ use super::*;
 fn overridden() -> Harness {
     let mut harness = Harness::serving();
     let reason = "synchronous_standby_names was overridden".to_owned();
-    let unverified =
-        Some(UnverifiedInterval { dc: dc("a"), epoch: Epoch(1), since: None, until: None, reason });
-    harness.receive("a", ReplicaReport { unverified, ..primary(1, &set(&["b", "c"], 1), &["b", "c"]) });
+    let unverified = Some(UnverifiedInterval {
+        dc: dc("a"),
+        epoch: Epoch(1),
+        since: None,
+        until: None,
+        reason,
+    });
+    harness.receive(
+        "a",
+        ReplicaReport {
+            unverified,
+            ..primary(1, &set(&["b", "c"], 1), &["b", "c"])
+        },
+    );
     harness.assert_enters(&Phase::Serving);
     harness.assert_waits("serving");
     harness
@@ -24,13 +35,27 @@ fn durability_unknown_until_reconfirmed() {
         (exposure.durability.fully_replicated, exposure.at_risk_bytes),
         (ConditionStatus::Unknown, None)
     );
-    assert!(exposure.durability.reason.contains("synchronous_standby_names"));
+    assert!(
+        exposure
+            .durability
+            .reason
+            .contains("synchronous_standby_names")
+    );
     harness.receive("a", primary(1, &set(&["b", "c"], 1), &["b", "c"]));
     assert_eq!(harness.assert_enters(&Phase::Serving).status.unverified, []);
-    assert_eq!(harness.rpo(&LagTracker::default()).durability.fully_replicated, ConditionStatus::True);
+    assert_eq!(
+        harness
+            .rpo(&LagTracker::default())
+            .durability
+            .fully_replicated,
+        ConditionStatus::True
+    );
     harness.advance(harness.timing.fresh_ms + 1, &["a"]);
     assert_eq!(
-        harness.rpo(&LagTracker::default()).durability.fully_replicated,
+        harness
+            .rpo(&LagTracker::default())
+            .durability
+            .fully_replicated,
         ConditionStatus::Unknown,
         "no current report"
     );
@@ -48,8 +73,16 @@ fn loss_unknown_unless_overridden_primary_wins() {
             harness.receive("a", detached(2, Some(1), at(2, 99)));
         }
         let change = harness.assert_enters(&Phase::Promoting { from: dc("a") });
-        let rule = change.operations[0].event.rules.iter().find(|rule| rule.name == "nothing-lost").unwrap();
-        assert_eq!((rule.holds, rule.unknown), (returns.then_some(true), !returns));
+        let rule = change.operations[0]
+            .event
+            .rules
+            .iter()
+            .find(|rule| rule.name == "nothing-lost")
+            .unwrap();
+        assert_eq!(
+            (rule.holds, rule.unknown),
+            (returns.then_some(true), !returns)
+        );
         assert_eq!(change.status.unverified[0].until.is_none(), returns);
         assert_eq!(change.status.unproven_epoch.is_none(), returns);
     }
@@ -58,12 +91,26 @@ fn loss_unknown_unless_overridden_primary_wins() {
 #[test]
 fn failing_promotions_back_off() {
     let mut harness = Harness::promoting();
-    for (epoch, delay_ms) in (2..).zip([0, 500, 1_000, 2_000, 4_000, 8_000, 16_000, 30_000, 30_000]) {
+    for (epoch, delay_ms) in (2..).zip([0, 500, 1_000, 2_000, 4_000, 8_000, 16_000, 30_000, 30_000])
+    {
         harness.decide();
         let error = Some("promote failed: ERROR: read-only transaction".to_owned());
-        harness.receive("b", ReplicaReport { error, ..stopped(epoch, None) });
+        harness.receive(
+            "b",
+            ReplicaReport {
+                error,
+                ..stopped(epoch, None)
+            },
+        );
         harness.assert_enters(&Phase::Electing);
-        harness.receive("b", detached(epoch + 1, Some(epoch), at(u32::try_from(epoch).unwrap() + 1, 90)));
+        harness.receive(
+            "b",
+            detached(
+                epoch + 1,
+                Some(epoch),
+                at(u32::try_from(epoch).unwrap() + 1, 90),
+            ),
+        );
         harness.receive("c", detached(epoch + 1, None, at(2, 80)));
         if delay_ms > 0 {
             harness.advance(delay_ms - 1, &[]);
@@ -89,11 +136,24 @@ fn loss_stays_unknown_after_retry() {
     harness.receive("a", stopped(1, None));
     for (epoch, from) in [(2, "a"), (3, "b")] {
         harness.assert_enters(&Phase::Electing);
-        harness
-            .receive("b", detached(epoch, (epoch == 3).then_some(2), at(u32::try_from(epoch).unwrap(), 90)));
+        harness.receive(
+            "b",
+            detached(
+                epoch,
+                (epoch == 3).then_some(2),
+                at(u32::try_from(epoch).unwrap(), 90),
+            ),
+        );
         harness.receive("c", detached(epoch, None, at(2, 80)));
         let change = harness.assert_enters(&Phase::Promoting { from: dc(from) });
-        assert!(change.operations[0].event.rules.iter().any(|rule| rule.unknown), "epoch {epoch}");
+        assert!(
+            change.operations[0]
+                .event
+                .rules
+                .iter()
+                .any(|rule| rule.unknown),
+            "epoch {epoch}"
+        );
         harness.receive("b", stopped(epoch, None));
     }
 }

@@ -70,7 +70,12 @@ fn unknown_is_not_absent() {
     let mut harness = Harness::serving();
     harness.advance(60_000, &["a"]);
     for name in ["b", "c"] {
-        harness.reports.get_mut(&dc(name)).unwrap().report.promised_ms = 100;
+        harness
+            .reports
+            .get_mut(&dc(name))
+            .unwrap()
+            .report
+            .promised_ms = 100;
     }
     harness.assert_waits("extend its lease");
 }
@@ -109,7 +114,10 @@ fn failed_promotion_retains_claims() {
     harness.receive("b", stopped(2, None));
     let change = harness.assert_enters(&Phase::Electing);
     assert_eq!(change.status.epoch, Epoch(3));
-    assert_eq!(change.status.claims, vec![claim(1, "a", &["b", "c"]), claim(2, "b", &["c"])]);
+    assert_eq!(
+        change.status.claims,
+        vec![claim(1, "a", &["b", "c"]), claim(2, "b", &["c"])]
+    );
     // c alone proves epoch 2 but not epoch 1.
     harness.receive("c", detached(3, None, at(2, 80)));
     harness.assert_waits("commits of epoch 1 may be missing");
@@ -124,7 +132,10 @@ fn former_home_proves_older_claims() {
     let mut harness = Harness::promoting();
     // b is lost before it serves. Of the members of a's epoch only c is left, but a's own data proves it.
     harness.receive("a", stopped(1, None));
-    harness.advance(harness.timing.lease_ms + harness.timing.margin_ms + 1, &["b"]);
+    harness.advance(
+        harness.timing.lease_ms + harness.timing.margin_ms + 1,
+        &["b"],
+    );
     harness.assert_enters(&Phase::Electing);
 }
 
@@ -139,7 +150,10 @@ fn drops_claim_of_unexecuted_promotion() {
     // Epoch 2 would be unprovable without c, but b reports that it was never promoted.
     let change = harness.assert_enters(&Phase::Promoting { from: dc("b") });
     assert_eq!(change.status.home, dc("a"));
-    assert_eq!(change.status.claims, vec![claim(1, "a", &["b", "c"]), claim(3, "a", &[])]);
+    assert_eq!(
+        change.status.claims,
+        vec![claim(1, "a", &["b", "c"]), claim(3, "a", &[])]
+    );
 }
 
 #[test]

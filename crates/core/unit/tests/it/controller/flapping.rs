@@ -15,7 +15,10 @@ fn failed_over(soon: bool) -> Harness {
         harness.now_ms += u64::try_from(FLAPPING_WINDOW_S).unwrap() * 1_000;
         harness.decide();
     }
-    harness.advance(harness.timing.lease_ms + harness.timing.margin_ms + 200, &["a", "b"]);
+    harness.advance(
+        harness.timing.lease_ms + harness.timing.margin_ms + 200,
+        &["a", "b"],
+    );
     harness
 }
 
@@ -61,7 +64,13 @@ fn strict_unit_applies_move_rules() {
     // Re-electing the home is not a failover.
     let mut returns = electing();
     returns.receive("b", detached(3, Some(2), at(3, 95)));
-    assert_eq!(returns.assert_enters(&Phase::Promoting { from: dc("b") }).status.home, dc("b"));
+    assert_eq!(
+        returns
+            .assert_enters(&Phase::Promoting { from: dc("b") })
+            .status
+            .home,
+        dc("b")
+    );
     // An operator allowed the failover, but c is too loaded for a planned move.
     harness.unit.status.last_failover = None;
     harness.context = safety_context(&[("c", host(9_000, 50_000))], &[], &["a", "c"]);
@@ -70,7 +79,9 @@ fn strict_unit_applies_move_rules() {
     let change = harness.assert_enters(&Phase::Promoting { from: dc("b") });
     let verdicts = &change.operations[0].event.rules;
     assert!(
-        verdicts.iter().any(|verdict| verdict.name == "flapping" && verdict.holds == Some(true)),
+        verdicts
+            .iter()
+            .any(|verdict| verdict.name == "flapping" && verdict.holds == Some(true)),
         "{verdicts:?}"
     );
 }
@@ -89,7 +100,10 @@ fn counts_only_failovers_that_change_home() {
     harness.decide();
     harness.advance(harness.timing.fresh_ms, &[]);
     let change = harness.assert_enters(&Phase::Promoting { from: dc("a") });
-    assert_eq!((change.status.home, change.status.last_failover), (dc("a"), None));
+    assert_eq!(
+        (change.status.home, change.status.last_failover),
+        (dc("a"), None)
+    );
 }
 
 #[test]
@@ -102,6 +116,16 @@ fn avoids_target_with_full_disk() {
     harness.context = safety_context(&[("b", host(0, 1)), ("c", host(0, 1))], &[], &["b", "c"]);
     harness.assert_waits("capacity: b has only 1 MiB of disk free");
     // An overloaded target is better than none.
-    harness.context = safety_context(&[("b", host(0, 1)), ("c", host(9_000, 50))], &[], &["b", "c"]);
-    assert_eq!(harness.assert_enters(&Phase::Promoting { from: dc("a") }).status.home, dc("c"));
+    harness.context = safety_context(
+        &[("b", host(0, 1)), ("c", host(9_000, 50))],
+        &[],
+        &["b", "c"],
+    );
+    assert_eq!(
+        harness
+            .assert_enters(&Phase::Promoting { from: dc("a") })
+            .status
+            .home,
+        dc("c")
+    );
 }

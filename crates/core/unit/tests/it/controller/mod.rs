@@ -24,15 +24,16 @@ use dujiang_api::operation::{Move, Operation, OperationSpec, OperationState, Ope
 use dujiang_api::report::{DataState, GatewayReport, ReplicaReport, ReplicaState, StandbyReport};
 use dujiang_api::rpo::{CurrentRpo, HostStats, ReplicaStats, ReplicationLag};
 use dujiang_api::unit::{
-    BUFFERS_MB_DEFAULT, Claim, Durability, FailoverPolicy, FailureDomain, LastFailover, Phase, Placement,
-    SyncSet, Unit, UnitSpec, UnitStatus,
+    BUFFERS_MB_DEFAULT, Claim, Durability, FailoverPolicy, FailureDomain, LastFailover, Phase,
+    Placement, SyncSet, Unit, UnitSpec, UnitStatus,
 };
 use dujiang_api::{
     AppId, ConditionStatus, DcId, Epoch, Kind as _, Lsn, OperationId, Position, Revision, UnitId,
 };
 use dujiang_unit::Timing;
 use dujiang_unit::controller::{
-    Change, ControllerState, Decision, Observation, View, check_force_promote, decide, force, move_rejection,
+    Change, ControllerState, Decision, Observation, View, check_force_promote, decide, force,
+    move_rejection,
 };
 use dujiang_unit::rpo::{FULLY_REPLICATED, LagTracker, current_rpo};
 use dujiang_unit::safety::{FLAPPING_WINDOW_S, MOVES_MAX, Rejection, Rule, SafetyContext, Serving};
@@ -43,11 +44,18 @@ fn dc(name: &str) -> DcId {
 }
 
 fn set(members: &[&str], need: u8) -> SyncSet {
-    SyncSet { members: members.iter().map(|m| dc(m)).collect(), required_acks: need }
+    SyncSet {
+        members: members.iter().map(|m| dc(m)).collect(),
+        required_acks: need,
+    }
 }
 
 fn claim(epoch: u64, primary: &str, members: &[&str]) -> Claim {
-    Claim { epoch: Epoch(epoch), primary: dc(primary), set: set(members, 1) }
+    Claim {
+        epoch: Epoch(epoch),
+        primary: dc(primary),
+        set: set(members, 1),
+    }
 }
 
 /// A unit with the replicas a, b and c.
@@ -67,8 +75,19 @@ fn unit(epoch: u64, home: &str, phase: Phase, claims: Vec<Claim>) -> Unit {
         backup_repository: None,
     };
     let placement = [("a", "west"), ("b", "west"), ("c", "south")].map(|(name, region)| {
-        let (host, region) = (format!("{name}-host").parse().unwrap(), region.parse().unwrap());
-        (dc(name), Placement { host, port: 15_000, region, evicting: false })
+        let (host, region) = (
+            format!("{name}-host").parse().unwrap(),
+            region.parse().unwrap(),
+        );
+        (
+            dc(name),
+            Placement {
+                host,
+                port: 15_000,
+                region,
+                evicting: false,
+            },
+        )
     });
     let status = UnitStatus {
         placement: placement.into(),
@@ -82,14 +101,23 @@ fn unit(epoch: u64, home: &str, phase: Phase, claims: Vec<Claim>) -> Unit {
 }
 
 fn at(timeline: u32, flushed: u64) -> Position {
-    Position { timeline, flushed: Lsn(flushed) }
+    Position {
+        timeline,
+        flushed: Lsn(flushed),
+    }
 }
 
-fn report(state: ReplicaState, primary_epoch: Option<u64>, position: Option<Position>) -> ReplicaReport {
+fn report(
+    state: ReplicaState,
+    primary_epoch: Option<u64>,
+    position: Option<Position>,
+) -> ReplicaReport {
     ReplicaReport {
         revision: Revision(10),
         epoch_seen: Epoch(0),
-        data: DataState::Present { primary_epoch: primary_epoch.map(Epoch) },
+        data: DataState::Present {
+            primary_epoch: primary_epoch.map(Epoch),
+        },
         health: ReplicaHealth::default(),
         state,
         position,
@@ -103,7 +131,16 @@ fn report(state: ReplicaState, primary_epoch: Option<u64>, position: Option<Posi
 }
 
 fn primary(epoch: u64, confirmed: &SyncSet, standbys: &[&str]) -> ReplicaReport {
-    let standby = |name: &&str| (dc(name), StandbyReport { streaming: true, flushed: Lsn(90), lag_bytes: 0 });
+    let standby = |name: &&str| {
+        (
+            dc(name),
+            StandbyReport {
+                streaming: true,
+                flushed: Lsn(90),
+                lag_bytes: 0,
+            },
+        )
+    };
     let state = ReplicaState::Primary {
         epoch: Epoch(epoch),
         open: true,
@@ -115,14 +152,24 @@ fn primary(epoch: u64, confirmed: &SyncSet, standbys: &[&str]) -> ReplicaReport 
 
 fn following(from: &str, epoch: u64, position: Position) -> ReplicaReport {
     report(
-        ReplicaState::Following { from: dc(from), epoch: Epoch(epoch), streaming: true },
+        ReplicaState::Following {
+            from: dc(from),
+            epoch: Epoch(epoch),
+            streaming: true,
+        },
         None,
         Some(position),
     )
 }
 
 fn detached(epoch: u64, primary_epoch: Option<u64>, position: Position) -> ReplicaReport {
-    report(ReplicaState::Detached { epoch: Epoch(epoch) }, primary_epoch, Some(position))
+    report(
+        ReplicaState::Detached {
+            epoch: Epoch(epoch),
+        },
+        primary_epoch,
+        Some(position),
+    )
 }
 
 fn stopped(primary_epoch: u64, sealed: Option<Position>) -> ReplicaReport {
@@ -158,7 +205,12 @@ impl Harness {
 
     /// A healthy unit serving in a under epoch 1.
     fn serving() -> Self {
-        let mut harness = Self::new(unit(1, "a", Phase::Serving, vec![claim(1, "a", &["b", "c"])]));
+        let mut harness = Self::new(unit(
+            1,
+            "a",
+            Phase::Serving,
+            vec![claim(1, "a", &["b", "c"])],
+        ));
         harness.receive("a", primary(1, &set(&["b", "c"], 1), &["b", "c"]));
         harness.receive("b", following("a", 1, at(2, 90)));
         harness.receive("c", following("a", 1, at(2, 80)));
@@ -179,7 +231,8 @@ impl Harness {
     /// The agent of `from` reports, having seen the current record.
     fn receive(&mut self, from: &str, mut report: ReplicaReport) {
         report.revision = self.unit.metadata.revision;
-        self.reports.insert(dc(from), Observation { report, age_ms: 0 });
+        self.reports
+            .insert(dc(from), Observation { report, age_ms: 0 });
     }
 
     /// Advances time. Reachable agents repeat their last report; decisions are discarded.
@@ -187,7 +240,11 @@ impl Harness {
         self.decide();
         for _ in 0..ms {
             self.now_ms += 1;
-            for (_, seen) in self.reports.iter_mut().filter(|(dc, _)| unreachable.contains(&dc.as_str())) {
+            for (_, seen) in self
+                .reports
+                .iter_mut()
+                .filter(|(dc, _)| unreachable.contains(&dc.as_str()))
+            {
                 seen.age_ms += 1;
             }
             if !unreachable.contains(&self.unit.status.home.as_str()) {
@@ -234,7 +291,9 @@ impl Harness {
     #[track_caller]
     fn assert_waits(&mut self, expected: &str) {
         match self.decide() {
-            Decision::Keep { reason } => assert!(reason.contains(expected), "unexpected reason {reason:?}"),
+            Decision::Keep { reason } => {
+                assert!(reason.contains(expected), "unexpected reason {reason:?}")
+            }
             Decision::Change(change) => panic!("changed: {}", change.status.reason),
         }
     }
@@ -258,7 +317,11 @@ impl Harness {
     }
 
     fn request_move(&mut self, to: &str) {
-        let spec = OperationSpec::new(&Move { unit: UnitId::new("unit-1").unwrap(), to: dc(to) }).by("li");
+        let spec = OperationSpec::new(&Move {
+            unit: UnitId::new("unit-1").unwrap(),
+            to: dc(to),
+        })
+        .by("li");
         self.requested = Some(Operation::new("move-1", spec, OperationStatus::default()));
     }
 
@@ -272,14 +335,18 @@ impl Harness {
             cutovers: BTreeMap::new(),
             requests: BTreeMap::new(),
         };
-        self.gateways.insert(dc(at), Observation { report, age_ms: 0 });
+        self.gateways
+            .insert(dc(at), Observation { report, age_ms: 0 });
     }
 }
 
 /// A unit whose home and one of its two other replicas are lost.
 fn unprovable() -> Harness {
     let mut harness = Harness::serving();
-    harness.advance(harness.timing.lease_ms + harness.timing.margin_ms + 1, &["a", "b"]);
+    harness.advance(
+        harness.timing.lease_ms + harness.timing.margin_ms + 1,
+        &["a", "b"],
+    );
     harness.assert_waits(
         "nothing-lost: a is unreachable and its lease has expired, but a failover cannot be proven",
     );
@@ -294,12 +361,21 @@ fn with_forced_promotion() -> Harness {
 }
 
 fn replication_condition(status: &UnitStatus) -> (ConditionStatus, &str) {
-    let condition = status.conditions.iter().find(|condition| condition.kind == FULLY_REPLICATED).unwrap();
+    let condition = status
+        .conditions
+        .iter()
+        .find(|condition| condition.kind == FULLY_REPLICATED)
+        .unwrap();
     (condition.status, condition.reason.as_str())
 }
 
 fn host(load_percent: u32, disk_free_mib: u64) -> HostStats {
-    HostStats { cpus: 4, load_percent, disk_free_bytes: disk_free_mib << 20, disk_bytes: 10_240 << 20 }
+    HostStats {
+        cpus: 4,
+        load_percent,
+        disk_free_bytes: disk_free_mib << 20,
+        disk_bytes: 10_240 << 20,
+    }
 }
 
 fn safety_context(
@@ -309,8 +385,14 @@ fn safety_context(
 ) -> SafetyContext {
     SafetyContext {
         hosts: hosts.iter().map(|(name, host)| (dc(name), *host)).collect(),
-        replica_stats: meters.iter().map(|(name, stats)| (dc(name), *stats)).collect(),
-        serving: Some(Serving { available: serving.iter().map(|name| dc(name)).collect(), total: 3 }),
+        replica_stats: meters
+            .iter()
+            .map(|(name, stats)| (dc(name), *stats))
+            .collect(),
+        serving: Some(Serving {
+            available: serving.iter().map(|name| dc(name)).collect(),
+            total: 3,
+        }),
         ..SafetyContext::default()
     }
 }

@@ -21,9 +21,15 @@ fn move_runs_all_phases() {
     harness.assert_waits("yet to replay");
     harness.receive("b", following("a", 1, at(2, 96)));
     let change = harness.assert_enters(&Phase::Promoting { from: dc("a") });
-    assert_eq!((change.status.epoch, change.status.home.as_str()), (Epoch(2), "b"));
+    assert_eq!(
+        (change.status.epoch, change.status.home.as_str()),
+        (Epoch(2), "b")
+    );
     // The commits of epoch 1 stay claimed until the new home has its own sync set.
-    assert_eq!(change.status.claims, vec![claim(1, "a", &["b", "c"]), claim(2, "b", &["a", "c"])]);
+    assert_eq!(
+        change.status.claims,
+        vec![claim(1, "a", &["b", "c"]), claim(2, "b", &["a", "c"])]
+    );
     harness.receive("b", primary(2, &set(&["a", "c"], 1), &["a", "c"]));
     let change = harness.assert_enters(&Phase::Serving);
     assert_eq!(change.status.claims, vec![claim(2, "b", &["a", "c"])]);
@@ -34,9 +40,19 @@ fn move_runs_all_phases() {
 fn move_waits_for_promise() {
     let mut harness = Harness::serving();
     harness.request_move("b");
-    harness.reports.get_mut(&dc("b")).unwrap().report.promised_ms = 100;
+    harness
+        .reports
+        .get_mut(&dc("b"))
+        .unwrap()
+        .report
+        .promised_ms = 100;
     harness.assert_waits("when its promise to a expires");
-    harness.reports.get_mut(&dc("b")).unwrap().report.promised_ms = 0;
+    harness
+        .reports
+        .get_mut(&dc("b"))
+        .unwrap()
+        .report
+        .promised_ms = 0;
     harness.assert_enters(&Phase::Holding { to: dc("b") });
 }
 
@@ -50,7 +66,10 @@ fn aborts_move_on_drain_timeout() {
     harness.advance(harness.timing.drain_ms_max + 1, &[]);
     let change = harness.assert_enters(&Phase::Serving);
     assert_eq!(change.operations[0].state, OperationState::Failed);
-    assert_eq!((change.status.epoch, change.status.operation), (Epoch(1), None));
+    assert_eq!(
+        (change.status.epoch, change.status.operation),
+        (Epoch(1), None)
+    );
 }
 
 #[test]
@@ -67,13 +86,20 @@ fn rejects_move_to_disconnected_replica() {
 }
 
 fn clients(connections: u32) -> ReplicaStats {
-    ReplicaStats { connections: Some(connections), connections_max: Some(92), transactions: None }
+    ReplicaStats {
+        connections: Some(connections),
+        connections_max: Some(92),
+        transactions: None,
+    }
 }
 
 #[test]
 fn move_rejection_names_rule() {
     let healthy = safety_context(&[], &[], &["a", "b", "c"]);
-    let many = SafetyContext { active_moves: MOVES_MAX, ..healthy.clone() };
+    let many = SafetyContext {
+        active_moves: MOVES_MAX,
+        ..healthy.clone()
+    };
     let hosts = |a, b| safety_context(&[("a", a), ("b", b)], &[], &["a", "b"]);
     #[rustfmt::skip]
     let cases: &[(&str, SafetyContext, Option<&str>)] = &[
@@ -92,16 +118,24 @@ fn move_rejection_names_rule() {
     for (case, context, expected) in cases {
         let mut harness = Harness::serving();
         harness.context = context.clone();
-        let rejection = harness.rejection("b").map(|rejection| rejection.to_string());
+        let rejection = harness
+            .rejection("b")
+            .map(|rejection| rejection.to_string());
         match expected {
             None => assert_eq!(rejection, None, "{case}"),
             Some(expected) => {
-                assert!(rejection.as_ref().is_some_and(|r| r.starts_with(expected)), "{case}: {rejection:?}");
+                assert!(
+                    rejection.as_ref().is_some_and(|r| r.starts_with(expected)),
+                    "{case}: {rejection:?}"
+                );
             }
         }
     }
     let mut harness = Harness::serving();
     harness.unit.status.operation = Some(OperationId::new("move-9").unwrap());
     assert_eq!(harness.rejection("b").unwrap().rule, Rule::OneOperation);
-    assert_eq!(harness.rejection("a").unwrap().to_string(), "target-ready: the unit's home is already a");
+    assert_eq!(
+        harness.rejection("a").unwrap().to_string(),
+        "target-ready: the unit's home is already a"
+    );
 }

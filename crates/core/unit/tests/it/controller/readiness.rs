@@ -11,10 +11,18 @@ use super::*;
 /// A healthy unit with complete statistics.
 fn fully_observed() -> Harness {
     let mut harness = Harness::serving();
-    let host = HostStats { cpus: 2, load_percent: 50, disk_free_bytes: 9 << 30, disk_bytes: 10 << 30 };
+    let host = HostStats {
+        cpus: 2,
+        load_percent: 50,
+        disk_free_bytes: 9 << 30,
+        disk_bytes: 10 << 30,
+    };
     harness.context = SafetyContext {
         hosts: ["a", "b", "c"].map(|name| (dc(name), host)).into(),
-        serving: Some(Serving { available: ["a", "b", "c"].map(dc).into(), total: 3 }),
+        serving: Some(Serving {
+            available: ["a", "b", "c"].map(dc).into(),
+            total: 3,
+        }),
         ..SafetyContext::default()
     };
     harness
@@ -24,7 +32,10 @@ fn fully_observed() -> Harness {
 fn failed_checks(harness: &Harness) -> Vec<(Aspect, String)> {
     let unit = UnitId::new("unit-1").unwrap();
     let takeover = failover_readiness(&unit, &harness.view(), &LagTracker::default(), &dc("b"));
-    assert_eq!(takeover.is_ready(), takeover.checks.iter().all(|check| check.passed));
+    assert_eq!(
+        takeover.is_ready(),
+        takeover.checks.iter().all(|check| check.passed)
+    );
     takeover
         .checks
         .into_iter()
@@ -37,14 +48,23 @@ fn failed_checks(harness: &Harness) -> Vec<(Aspect, String)> {
 fn healthy_standby_is_ready() {
     assert_eq!(failed_checks(&fully_observed()), []);
     let unit = UnitId::new("unit-1").unwrap();
-    let home = failover_readiness(&unit, &fully_observed().view(), &LagTracker::default(), &dc("a"));
+    let home = failover_readiness(
+        &unit,
+        &fully_observed().view(),
+        &LagTracker::default(),
+        &dc("a"),
+    );
     assert!(home.home && home.checks.is_empty());
 }
 
 #[test]
 fn reports_failed_and_unknown_checks() {
     /// Name, fault and expected failed checks.
-    type Case = (&'static str, fn(&mut Harness), &'static [(Aspect, &'static str)]);
+    type Case = (
+        &'static str,
+        fn(&mut Harness),
+        &'static [(Aspect, &'static str)],
+    );
     let cases: &[Case] = &[
         (
             "the unit is elsewhere",
@@ -60,7 +80,10 @@ fn reports_failed_and_unknown_checks() {
             "its agent is unreachable",
             |harness| harness.reports.get_mut(&dc("b")).unwrap().age_ms = 60_000,
             // The claim also becomes unprovable without this member.
-            &[(Aspect::Replica, "not reporting"), (Aspect::NoDataLoss, "commits of epoch 1 may be missing")],
+            &[
+                (Aspect::Replica, "not reporting"),
+                (Aspect::NoDataLoss, "commits of epoch 1 may be missing"),
+            ],
         ),
         (
             "it is detached",
@@ -93,13 +116,26 @@ fn reports_failed_and_unknown_checks() {
         (
             "its gateway is unreachable",
             |harness| {
-                harness.context.serving.as_mut().unwrap().available.remove(&dc("b"));
+                harness
+                    .context
+                    .serving
+                    .as_mut()
+                    .unwrap()
+                    .available
+                    .remove(&dc("b"));
             },
             &[(Aspect::DataCenter, "b is not serving")],
         ),
         (
             "its disk is full",
-            |harness| harness.context.hosts.get_mut(&dc("b")).unwrap().disk_free_bytes = 1 << 20,
+            |harness| {
+                harness
+                    .context
+                    .hosts
+                    .get_mut(&dc("b"))
+                    .unwrap()
+                    .disk_free_bytes = 1 << 20
+            },
             &[(Aspect::Capacity, "1 MiB of disk free")],
         ),
         (
@@ -116,7 +152,10 @@ fn reports_failed_and_unknown_checks() {
         let actual = failed_checks(&harness);
         assert_eq!(actual.len(), expected.len(), "{case}: {actual:?}");
         for ((aspect, detail), (wanted, words)) in actual.iter().zip(*expected) {
-            assert!(aspect == wanted && detail.contains(words), "{case}: {actual:?}");
+            assert!(
+                aspect == wanted && detail.contains(words),
+                "{case}: {actual:?}"
+            );
         }
     }
 }
@@ -137,28 +176,62 @@ fn checks_certificate_expiry_and_renewal() {
         ..certificate("database", 0, 0)
     };
     let evaluate = |certificate: &[CertificateStatus], minute| {
-        let Check { passed: holds, detail, .. } = check_certificates(certificate, at(minute));
+        let Check {
+            passed: holds,
+            detail,
+            ..
+        } = check_certificates(certificate, at(minute));
         (holds, detail)
     };
-    let two = [certificate("agent", 60, 120), certificate("gateway", 50, 110)];
-    assert_eq!(evaluate(&two, 10), (true, "2 valid; gateway expires first, in 100 min".to_owned()));
+    let two = [
+        certificate("agent", 60, 120),
+        certificate("gateway", 50, 110),
+    ];
+    assert_eq!(
+        evaluate(&two, 10),
+        (
+            true,
+            "2 valid; gateway expires first, in 100 min".to_owned()
+        )
+    );
     assert!(evaluate(&two, 79).0, "renewal is still being retried");
     let (holds, reason) = evaluate(&two, 81);
-    assert!(!holds && reason.contains("gateway: certificate renewal was due"), "{reason}");
+    assert!(
+        !holds && reason.contains("gateway: certificate renewal was due"),
+        "{reason}"
+    );
     let (holds, reason) = evaluate(&two, 130);
     assert!(!holds && reason.contains("expired"), "{reason}");
     let (holds, reason) = evaluate(&[two[0].clone(), unreachable], 10);
-    assert!(!holds && reason == "database: connection refused", "{reason}");
+    assert!(
+        !holds && reason == "database: connection refused",
+        "{reason}"
+    );
     assert!(!evaluate(&[], 10).0, "no certificates");
 }
 
 #[test]
 fn only_successful_test_promotion_passes() {
-    let done = PromotionStats { timeline: 3, bytes: 50 << 20, copied_ms: 1, started_ms: 2, promoted_ms: 300 };
+    let done = PromotionStats {
+        timeline: 3,
+        bytes: 50 << 20,
+        copied_ms: 1,
+        started_ms: 2,
+        promoted_ms: 300,
+    };
     assert!(check_test_promotion(&TestPromotion::Promoted(done)).passed);
     let reason = "no disk".to_owned();
-    assert!(!check_test_promotion(&TestPromotion::Rejected { reason: reason.clone() }).passed);
-    assert!(check_test_promotion(&TestPromotion::Failed { reason }).detail.contains("no disk"));
+    assert!(
+        !check_test_promotion(&TestPromotion::Rejected {
+            reason: reason.clone()
+        })
+        .passed
+    );
+    assert!(
+        check_test_promotion(&TestPromotion::Failed { reason })
+            .detail
+            .contains("no disk")
+    );
 }
 
 #[test]
@@ -171,16 +244,28 @@ fn test_promotion_requires_streaming_standby() {
         replayed: Some(Lsn(90)),
     };
     let harness = fully_observed();
-    let may = |process: Option<Process>| may_test_promote(&harness.unit, &dc("b"), process.as_ref());
+    let may =
+        |process: Option<Process>| may_test_promote(&harness.unit, &dc("b"), process.as_ref());
     assert_eq!(may(Some(standby(Some("a"), true))), Ok(()));
-    for other in
-        [None, Some(standby(Some("a"), false)), Some(standby(Some("c"), true)), Some(standby(None, true))]
-    {
+    for other in [
+        None,
+        Some(standby(Some("a"), false)),
+        Some(standby(Some("c"), true)),
+        Some(standby(None, true)),
+    ] {
         assert!(may(other).is_err());
     }
     assert!(may(Some(Process::Stopped { sealed: None })).is_err());
     let healthy = standby(Some("a"), true);
-    assert!(may_test_promote(&harness.unit, &dc("a"), Some(&healthy)).unwrap_err().contains("unit's home"));
+    assert!(
+        may_test_promote(&harness.unit, &dc("a"), Some(&healthy))
+            .unwrap_err()
+            .contains("unit's home")
+    );
     let moving = unit(2, "a", Phase::Holding { to: dc("b") }, vec![]);
-    assert!(may_test_promote(&moving, &dc("b"), Some(&healthy)).unwrap_err().contains("holding"));
+    assert!(
+        may_test_promote(&moving, &dc("b"), Some(&healthy))
+            .unwrap_err()
+            .contains("holding")
+    );
 }

@@ -6,7 +6,13 @@ use super::*;
 fn serving() -> Harness {
     let mut harness = Harness::serving();
     for (name, region) in [("b", "south"), ("c", "west")] {
-        harness.unit.status.placement.get_mut(&dc(name)).unwrap().region = region.parse().unwrap();
+        harness
+            .unit
+            .status
+            .placement
+            .get_mut(&dc(name))
+            .unwrap()
+            .region = region.parse().unwrap();
     }
     harness
 }
@@ -20,7 +26,13 @@ fn region_decides_only_among_complete_standbys() {
 
         harness.receive("b", detached(2, None, at(2, 90)));
         harness.receive("c", detached(2, None, at(2, flushed_in_c)));
-        assert_eq!(harness.assert_enters(&Phase::Promoting { from: dc("a") }).status.home, dc(expected));
+        assert_eq!(
+            harness
+                .assert_enters(&Phase::Promoting { from: dc("a") })
+                .status
+                .home,
+            dc(expected)
+        );
     }
 }
 
@@ -34,7 +46,13 @@ fn election_waits_briefly_for_home_region() {
     harness.receive("b", detached(2, None, at(2, 90)));
     harness.assert_waits("final WAL position of c");
     harness.advance(harness.timing.renew_ms, &[]);
-    assert_eq!(harness.assert_enters(&Phase::Promoting { from: dc("a") }).status.home, dc("b"));
+    assert_eq!(
+        harness
+            .assert_enters(&Phase::Promoting { from: dc("a") })
+            .status
+            .home,
+        dc("b")
+    );
 }
 
 #[test]
@@ -42,7 +60,9 @@ fn status_names_home_region_unless_it_lags() {
     for (lag_bytes, expected) in [(10, "c"), (1 << 20, "b")] {
         let mut harness = serving();
         let mut report = primary(1, &set(&["b", "c"], 1), &["b", "c"]);
-        let ReplicaState::Primary { standbys, .. } = &mut report.state else { unreachable!() };
+        let ReplicaState::Primary { standbys, .. } = &mut report.state else {
+            unreachable!()
+        };
         standbys.get_mut(&dc("c")).unwrap().lag_bytes = lag_bytes;
         harness.receive("a", report);
 

@@ -5,31 +5,49 @@ use dujiang_unit::controller::{UNKNOWN_EPOCH, mark_stale};
 use super::*;
 
 /// Name, reports, and the expected epoch and home.
-type RestoredCase<'a> = (&'a str, Vec<(&'a str, ReplicaReport)>, Option<(u64, &'a str)>);
+type RestoredCase<'a> = (
+    &'a str,
+    Vec<(&'a str, ReplicaReport)>,
+    Option<(u64, &'a str)>,
+);
 
 /// A replica as its agent reports it after a restore.
 fn after_restore(state: ReplicaState, primary_epoch: Option<u64>, seen: u64) -> ReplicaReport {
     let position = Some(at(u32::try_from(seen).unwrap() + 1, 90));
-    ReplicaReport { epoch_seen: Epoch(seen), ..report(state, primary_epoch, position) }
+    ReplicaReport {
+        epoch_seen: Epoch(seen),
+        ..report(state, primary_epoch, position)
+    }
 }
 
 fn empty(seen: u64) -> ReplicaReport {
     let state = ReplicaState::Stopped { sealed: None };
-    ReplicaReport { data: DataState::Absent, ..after_restore(state, None, seen) }
+    ReplicaReport {
+        data: DataState::Absent,
+        ..after_restore(state, None, seen)
+    }
 }
 
 /// The unit as a backup has it: in `a` under epoch 3.
 fn restored() -> Unit {
     let old = unit(3, "a", Phase::Serving, vec![claim(3, "a", &["b"])]);
-    let status =
-        mark_stale(&old.spec, &old.status, "the store was restored".to_owned(), Timestamp::UNIX_EPOCH);
+    let status = mark_stale(
+        &old.spec,
+        &old.status,
+        "the store was restored".to_owned(),
+        Timestamp::UNIX_EPOCH,
+    );
     Unit { status, ..old }
 }
 
 #[test]
 fn elects_above_all_reported_epochs() {
     let following = |seen| {
-        let state = ReplicaState::Following { from: dc("b"), epoch: Epoch(seen), streaming: true };
+        let state = ReplicaState::Following {
+            from: dc("b"),
+            epoch: Epoch(seen),
+            streaming: true,
+        };
         after_restore(state, None, seen)
     };
     let leading = |epoch: u64| {
@@ -54,7 +72,9 @@ fn elects_above_all_reported_epochs() {
     for (case, reports, expected) in cases {
         let mut harness = Harness::new(restored());
         for (name, report) in reports {
-            harness.reports.insert(dc(name), Observation { report, age_ms: 0 });
+            harness
+                .reports
+                .insert(dc(name), Observation { report, age_ms: 0 });
         }
         let status = match (harness.decide(), expected) {
             (Decision::Keep { .. }, None) => continue,
@@ -67,8 +87,14 @@ fn elects_above_all_reported_epochs() {
             (Epoch(epoch), &dc(home), &Phase::Electing),
             "{case}"
         );
-        let [claim] = &status.claims[..] else { panic!("{case}: {:?}", status.claims) };
-        assert_eq!((claim.epoch, &claim.set), (Epoch(epoch - 2), &set(&["a", "b", "c"], 1)), "{case}");
+        let [claim] = &status.claims[..] else {
+            panic!("{case}: {:?}", status.claims)
+        };
+        assert_eq!(
+            (claim.epoch, &claim.set),
+            (Epoch(epoch - 2), &set(&["a", "b", "c"], 1)),
+            "{case}"
+        );
     }
 }
 
@@ -76,8 +102,13 @@ fn elects_above_all_reported_epochs() {
 fn unreadable_replica_is_not_empty() {
     let mut harness = Harness::new(restored());
     for name in ["a", "b", "c"] {
-        let report = ReplicaReport { state: ReplicaState::Starting, ..empty(0) };
-        harness.reports.insert(dc(name), Observation { report, age_ms: 0 });
+        let report = ReplicaReport {
+            state: ReplicaState::Starting,
+            ..empty(0)
+        };
+        harness
+            .reports
+            .insert(dc(name), Observation { report, age_ms: 0 });
     }
     assert!(matches!(harness.decide(), Decision::Keep { .. }));
 }
@@ -86,13 +117,22 @@ fn unreadable_replica_is_not_empty() {
 fn detects_stale_record() {
     let mut harness = Harness::new(unit(3, "a", Phase::Serving, vec![claim(3, "a", &["b"])]));
     let stopped = ReplicaState::Stopped { sealed: None };
-    harness
-        .reports
-        .insert(dc("a"), Observation { report: after_restore(stopped, Some(3), 4), age_ms: 60_000 });
-    let Decision::Change(change) = harness.decide() else { panic!("it is kept") };
+    harness.reports.insert(
+        dc("a"),
+        Observation {
+            report: after_restore(stopped, Some(3), 4),
+            age_ms: 60_000,
+        },
+    );
+    let Decision::Change(change) = harness.decide() else {
+        panic!("it is kept")
+    };
     assert_eq!(change.status.epoch, UNKNOWN_EPOCH);
     assert!(!dujiang_unit::lease::may_grant(
-        &Unit { status: change.status, ..harness.unit.clone() },
+        &Unit {
+            status: change.status,
+            ..harness.unit.clone()
+        },
         &dc("a"),
         Epoch(0)
     ));
@@ -101,13 +141,29 @@ fn detects_stale_record() {
 #[test]
 fn initializes_unit_without_data() {
     let young = unit(1, "a", Phase::Initializing, vec![claim(1, "a", &[])]);
-    let status = mark_stale(&young.spec, &young.status, String::new(), Timestamp::UNIX_EPOCH);
+    let status = mark_stale(
+        &young.spec,
+        &young.status,
+        String::new(),
+        Timestamp::UNIX_EPOCH,
+    );
     let mut harness = Harness::new(Unit { status, ..young });
     for name in ["a", "b", "c"] {
-        harness.reports.insert(dc(name), Observation { report: empty(1), age_ms: 0 });
+        harness.reports.insert(
+            dc(name),
+            Observation {
+                report: empty(1),
+                age_ms: 0,
+            },
+        );
     }
-    let Decision::Change(change) = harness.decide() else { panic!("it is kept") };
-    assert_eq!((change.status.epoch, change.status.phase), (Epoch(1), Phase::Initializing));
+    let Decision::Change(change) = harness.decide() else {
+        panic!("it is kept")
+    };
+    assert_eq!(
+        (change.status.epoch, change.status.phase),
+        (Epoch(1), Phase::Initializing)
+    );
 }
 
 #[test]
@@ -124,21 +180,59 @@ fn forces_promotion_after_restore() {
             .starts_with("target-ready: b is unreachable")
     );
     // The surviving replica may be the last primary.
-    assert!(harness.check_force_promote("a").unwrap().contains("b, c may hold later commits"));
-    harness.unit.status = force(&harness.unit, &dc("a"), OperationId::new("force-1").unwrap());
-    assert!(harness.check_force_promote("a").unwrap_err().to_string().starts_with("one-operation"));
+    assert!(
+        harness
+            .check_force_promote("a")
+            .unwrap()
+            .contains("b, c may hold later commits")
+    );
+    harness.unit.status = force(
+        &harness.unit,
+        &dc("a"),
+        OperationId::new("force-1").unwrap(),
+    );
+    assert!(
+        harness
+            .check_force_promote("a")
+            .unwrap_err()
+            .to_string()
+            .starts_with("one-operation")
+    );
     let change = harness.assert_enters(&Phase::Electing);
-    assert_eq!((change.status.epoch, change.status.home.clone()), (Epoch(5), dc("a")));
-    let actual: Vec<_> = change.operations.iter().map(|effect| (effect.id.as_str(), effect.state)).collect();
-    assert_eq!(actual, [("force-1", OperationState::Running)], "all events belong to the forcing operation");
+    assert_eq!(
+        (change.status.epoch, change.status.home.clone()),
+        (Epoch(5), dc("a"))
+    );
+    let actual: Vec<_> = change
+        .operations
+        .iter()
+        .map(|effect| (effect.id.as_str(), effect.state))
+        .collect();
+    assert_eq!(
+        actual,
+        [("force-1", OperationState::Running)],
+        "all events belong to the forcing operation"
+    );
     harness.receive("a", detached(5, Some(3), at(4, 90)));
-    harness.advance(harness.timing.lease_ms + harness.timing.margin_ms + 1, &["b", "c"]);
+    harness.advance(
+        harness.timing.lease_ms + harness.timing.margin_ms + 1,
+        &["b", "c"],
+    );
     let change = harness.assert_enters(&Phase::Promoting { from: dc("a") });
     assert_eq!(change.status.home, dc("a"));
     // With all replicas reporting, there is nothing to force.
     let mut harness = Harness::new(restored());
     for name in ["a", "b", "c"] {
-        harness.receive(name, after_restore(ReplicaState::Stopped { sealed: None }, None, 3));
+        harness.receive(
+            name,
+            after_restore(ReplicaState::Stopped { sealed: None }, None, 3),
+        );
     }
-    assert!(harness.check_force_promote("a").unwrap_err().to_string().starts_with("nothing-lost"));
+    assert!(
+        harness
+            .check_force_promote("a")
+            .unwrap_err()
+            .to_string()
+            .starts_with("nothing-lost")
+    );
 }

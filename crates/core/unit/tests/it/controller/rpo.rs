@@ -24,7 +24,10 @@ fn replication_condition_is_conservative() {
     harness.receive("c", following("a", 1, at(2, 90)));
     let change = harness.assert_enters(&Phase::Serving);
     assert_eq!(
-        (change.status.claims.len(), replication_condition(&change.status).0),
+        (
+            change.status.claims.len(),
+            replication_condition(&change.status).0
+        ),
         (2, ConditionStatus::False)
     );
     harness.receive("a", primary(1, &both, &["b", "c"]));
@@ -38,15 +41,29 @@ fn replication_condition_is_conservative() {
 fn rpo_reports_target_and_data_at_risk() {
     let mut harness = Harness::serving();
     let mut progress = LagTracker::default();
-    let stats = ReplicaStats { transactions: Some(7), ..ReplicaStats::default() };
-    progress.observe(&dc("a"), &harness.reports[&dc("a")].report, &stats, harness.now_ms);
+    let stats = ReplicaStats {
+        transactions: Some(7),
+        ..ReplicaStats::default()
+    };
+    progress.observe(
+        &dc("a"),
+        &harness.reports[&dc("a")].report,
+        &stats,
+        harness.now_ms,
+    );
     let rpo = harness.rpo(&progress);
     assert_eq!((rpo.to, rpo.at_risk_bytes), (Some(dc("b")), Some(0)));
     // With one standby unreachable, nothing can be proven.
     harness.reports.get_mut(&dc("b")).unwrap().age_ms = 60_000;
     let rpo = harness.rpo(&progress);
     assert!(!rpo.automatic && rpo.reason.contains("commits of epoch 1 may be missing"));
-    assert_eq!(rpo.at_risk, Some(ReplicationLag { transactions: Some(0), ..ReplicationLag::default() }));
+    assert_eq!(
+        rpo.at_risk,
+        Some(ReplicationLag {
+            transactions: Some(0),
+            ..ReplicationLag::default()
+        })
+    );
 }
 
 #[test]
@@ -61,16 +78,31 @@ fn blocked_failover_is_not_automatic() {
     for (case, ago_s, free_mib, expected) in cases {
         let mut harness = Harness::serving();
         let at = |ago_s: i64| Timestamp::from_second(1_000 - ago_s).unwrap();
-        harness.unit.status.last_failover =
-            ago_s.map(|ago_s| LastFailover { at: at(ago_s), from: dc("c"), consecutive: 1 });
+        harness.unit.status.last_failover = ago_s.map(|ago_s| LastFailover {
+            at: at(ago_s),
+            from: dc("c"),
+            consecutive: 1,
+        });
         harness.gateway("a", 10, 0);
-        harness.context =
-            safety_context(&[("b", host(0, free_mib)), ("c", host(0, 9_000))], &[], &["a", "b", "c"]);
+        harness.context = safety_context(
+            &[("b", host(0, free_mib)), ("c", host(0, 9_000))],
+            &[],
+            &["a", "b", "c"],
+        );
         let rpo = harness.rpo(&LagTracker::default());
         let (to, reason) = (expected.ok().map(dc), expected.err().unwrap_or_default());
-        assert_eq!((rpo.automatic, &rpo.to), (to.is_some(), &to), "{case}: {rpo:?}");
+        assert_eq!(
+            (rpo.automatic, &rpo.to),
+            (to.is_some(), &to),
+            "{case}: {rpo:?}"
+        );
         assert!(rpo.reason.starts_with(reason), "{case}: {}", rpo.reason);
-        assert_eq!(rpo.reason.is_empty(), to.is_some(), "{case}: {}", rpo.reason);
+        assert_eq!(
+            rpo.reason.is_empty(),
+            to.is_some(),
+            "{case}: {}",
+            rpo.reason
+        );
     }
     // Another complete replica is chosen instead.
     let mut harness = Harness::serving();

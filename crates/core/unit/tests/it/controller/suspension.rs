@@ -16,27 +16,47 @@ fn without_standbys() -> Harness {
 #[test]
 fn suspension_ends_when_standby_returns() {
     let mut harness = without_standbys();
-    assert!(check_suspend_sync(&harness.view()).unwrap().contains("no other replica streams from a"));
+    assert!(
+        check_suspend_sync(&harness.view())
+            .unwrap()
+            .contains("no other replica streams from a")
+    );
     harness.unit.status = suspend_sync(&harness.unit);
-    let alone = Claim { set: set(&[], 0), ..claim(1, "a", &[]) };
+    let alone = Claim {
+        set: set(&[], 0),
+        ..claim(1, "a", &[])
+    };
     let both = vec![claim(1, "a", &["b", "c"]), alone.clone()];
-    assert_eq!(harness.unit.status.claims, both, "the new claim is added to the old one");
+    assert_eq!(
+        harness.unit.status.claims, both,
+        "the new claim is added to the old one"
+    );
     harness.assert_waits("serving");
     harness.receive("a", primary(1, &alone.set, &[]));
     let change = harness.assert_enters(&Phase::Serving);
     assert_eq!(change.status.claims, vec![alone]);
     let (state, reason) = replication_condition(&change.status);
-    assert!(state == ConditionStatus::False && reason.contains("no second copy"), "{reason}");
+    assert!(
+        state == ConditionStatus::False && reason.contains("no second copy"),
+        "{reason}"
+    );
     // Only the home can prove the claim now.
     assert!(proven_candidate(&harness.view()).is_err());
     harness.assert_waits("serving");
     harness.receive("a", primary(1, &set(&[], 0), &["b"]));
     let change = harness.assert_enters(&Phase::Serving);
-    assert_eq!(change.status.claims.last().unwrap().set, set(&["b"], 1), "commits are synchronous again");
+    assert_eq!(
+        change.status.claims.last().unwrap().set,
+        set(&["b"], 1),
+        "commits are synchronous again"
+    );
     assert_eq!(change.status.claims.len(), 2);
     harness.assert_waits("serving");
     harness.receive("a", primary(1, &set(&["b"], 1), &["b"]));
-    assert_eq!(harness.assert_enters(&Phase::Serving).status.claims, vec![claim(1, "a", &["b"])]);
+    assert_eq!(
+        harness.assert_enters(&Phase::Serving).status.claims,
+        vec![claim(1, "a", &["b"])]
+    );
 }
 
 #[test]

@@ -9,7 +9,10 @@ fn removed_replica_leaves_sync_set() {
     harness.receive("a", primary(1, &set(&["b", "c"], 1), &["c"]));
     harness.assert_waits("serving");
     harness.advance(harness.timing.member_lost_ms + 1, &[]);
-    assert_eq!(harness.assert_enters(&Phase::Serving).status.desired_set(), Some(&set(&["c"], 1)));
+    assert_eq!(
+        harness.assert_enters(&Phase::Serving).status.desired_set(),
+        Some(&set(&["c"], 1))
+    );
 }
 
 #[test]
@@ -19,7 +22,10 @@ fn records_both_sets_during_change() {
     harness.receive("a", primary(1, &set(&["b"], 1), &["b", "c"]));
     // c joins: both sets are recorded first.
     let change = harness.assert_enters(&Phase::Serving);
-    assert_eq!(change.status.claims, vec![claim(1, "a", &["b"]), claim(1, "a", &["b", "c"])]);
+    assert_eq!(
+        change.status.claims,
+        vec![claim(1, "a", &["b"]), claim(1, "a", &["b", "c"])]
+    );
     harness.assert_waits("serving");
     // The old set is dropped only after the primary confirms the new one.
     harness.receive("a", primary(1, &set(&["b", "c"], 1), &["b", "c"]));
@@ -30,7 +36,10 @@ fn records_both_sets_during_change() {
     harness.assert_waits("serving");
     harness.advance(harness.timing.member_lost_ms + 1, &[]);
     let change = harness.assert_enters(&Phase::Serving);
-    assert_eq!(change.status.claims, vec![claim(1, "a", &["b", "c"]), claim(1, "a", &["c"])]);
+    assert_eq!(
+        change.status.claims,
+        vec![claim(1, "a", &["b", "c"]), claim(1, "a", &["c"])]
+    );
 }
 
 #[test]
@@ -49,6 +58,10 @@ fn widens_unconfirmable_sync_set() {
     harness.unit.status.claims = vec![claim(1, "a", &[]), claim(1, "a", &["b"])];
     harness.receive("a", primary(1, &set(&[], 1), &["c"]));
     let change = harness.assert_enters(&Phase::Serving);
-    let expected = vec![claim(1, "a", &[]), claim(1, "a", &["b"]), claim(1, "a", &["b", "c"])];
+    let expected = vec![
+        claim(1, "a", &[]),
+        claim(1, "a", &["b"]),
+        claim(1, "a", &["b", "c"]),
+    ];
     assert_eq!(change.status.claims, expected);
 }

@@ -9,7 +9,10 @@ use super::*;
 fn lease_lengthens_at_once_and_shortens_at_promotion() {
     let mut harness = Harness::serving();
     harness.context.timing = TimingProfile::Patient;
-    assert_eq!(harness.assert_enters(&Phase::Serving).status.timing, TimingProfile::Patient);
+    assert_eq!(
+        harness.assert_enters(&Phase::Serving).status.timing,
+        TimingProfile::Patient
+    );
 
     harness.context.timing = TimingProfile::Fast;
     harness.advance(10_000, &["a"]);
@@ -24,13 +27,22 @@ fn lease_lengthens_at_once_and_shortens_at_promotion() {
     harness.advance(1, &["a"]);
     let change = harness.assert_enters(&Phase::Promoting { from: dc("a") });
     assert_eq!(change.status.timing, TimingProfile::Fast);
-    assert!(change.operations[0].event.rules[0].detail.ends_with("(timing profile patient)"));
+    assert!(
+        change.operations[0].event.rules[0]
+            .detail
+            .ends_with("(timing profile patient)")
+    );
 }
 
 #[test]
 fn restored_record_assumes_longest_lease() {
     let unit = Harness::serving().unit;
-    let restored = mark_stale(&unit.spec, &unit.status, String::new(), Timestamp::UNIX_EPOCH);
+    let restored = mark_stale(
+        &unit.spec,
+        &unit.status,
+        String::new(),
+        Timestamp::UNIX_EPOCH,
+    );
     assert_eq!(restored.timing, TimingProfile::Patient);
 }
 
@@ -43,7 +55,13 @@ fn after_lease_expiry(error: Option<&str>) -> Harness {
     harness.receive("a", report.clone());
     harness.assert_enters(&Phase::Electing);
 
-    harness.receive("a", ReplicaReport { epoch_seen: Epoch(2), ..report });
+    harness.receive(
+        "a",
+        ReplicaReport {
+            epoch_seen: Epoch(2),
+            ..report
+        },
+    );
     harness.receive("b", detached(2, None, at(2, 90)));
     harness.receive("c", detached(2, None, at(2, 90)));
     harness
@@ -56,7 +74,9 @@ fn stalled_home_is_reelected() {
     harness.assert_waits("a stalled until its lease expired");
 
     harness.receive("a", detached(2, Some(1), at(2, 95)));
-    let status = harness.assert_enters(&Phase::Promoting { from: dc("a") }).status;
+    let status = harness
+        .assert_enters(&Phase::Promoting { from: dc("a") })
+        .status;
     assert_eq!((status.home, status.last_failover), (dc("a"), None));
 }
 
@@ -66,7 +86,13 @@ fn faulty_or_slow_home_is_replaced() {
     slow.advance(slow.timing.home_grace_ms, &[]);
 
     for mut harness in [slow, after_lease_expiry(Some("write probe failed"))] {
-        assert_eq!(harness.assert_enters(&Phase::Promoting { from: dc("a") }).status.home, dc("b"));
+        assert_eq!(
+            harness
+                .assert_enters(&Phase::Promoting { from: dc("a") })
+                .status
+                .home,
+            dc("b")
+        );
     }
 }
 

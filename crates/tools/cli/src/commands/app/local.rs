@@ -17,16 +17,27 @@ use crate::output;
 pub(super) async fn run(client: &Client, project: &Project, dir: &Path) -> Result<(), Failure> {
     let failed = |error| Failure::because("cannot obtain a certificate", &error);
     let key = SigningRequest::new().map_err(failed)?;
-    let (path, request) = (format!("/v1/applications/{}/bindings", project.name), key.pem().to_owned());
-    let LocalBindings { certificate, bindings, config, secrets } =
-        client.post(&path, &DatabaseCredentialsRequest { request }).await?;
-    let bundle =
-        Bundle::from_response(&key, certificate.certificate, certificate.ca_certificate).map_err(failed)?;
+    let (path, request) = (
+        format!("/v1/applications/{}/bindings", project.name),
+        key.pem().to_owned(),
+    );
+    let LocalBindings {
+        certificate,
+        bindings,
+        config,
+        secrets,
+    } = client
+        .post(&path, &DatabaseCredentialsRequest { request })
+        .await?;
+    let bundle = Bundle::from_response(&key, certificate.certificate, certificate.ca_certificate)
+        .map_err(failed)?;
     let settings = tempfile::tempdir()
         .map_err(|error| Failure::because("cannot create a temporary directory", &error))?;
-    for (name, content) in
-        [(BINDINGS_FILE, json!(bindings)), (CONFIG_FILE, json!(config)), (SECRETS_FILE, json!(secrets))]
-    {
+    for (name, content) in [
+        (BINDINGS_FILE, json!(bindings)),
+        (CONFIG_FILE, json!(config)),
+        (SECRETS_FILE, json!(secrets)),
+    ] {
         let path = settings.path().join(name);
         dujiang_service::files::write_atomically(
             &path,
@@ -40,8 +51,16 @@ pub(super) async fn run(client: &Client, project: &Project, dir: &Path) -> Resul
         identity: Identity::from_bundle(&bundle).map_err(failed)?,
         bindings: settings.path().join(BINDINGS_FILE),
         template: project.template(),
-        launch: Some(Launch { workdir: dir.to_owned(), settings: settings.path().to_owned(), sandbox: None }),
+        launch: Some(Launch {
+            workdir: dir.to_owned(),
+            settings: settings.path().to_owned(),
+            sandbox: None,
+        }),
     };
-    let announce = |port| drop(output::line(format_args!("listening on http://127.0.0.1:{port}")));
+    let announce = |port| {
+        drop(output::line(format_args!(
+            "listening on http://127.0.0.1:{port}"
+        )))
+    };
     sidecar::serve(options, announce).await
 }

@@ -110,7 +110,9 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     match &args.command {
         Command::New { name, template } => {
             template.create(name)?;
-            output::line(format_args!("created {name}/; next: dujiang app deploy {name}"))
+            output::line(format_args!(
+                "created {name}/; next: dujiang app deploy {name}"
+            ))
         }
         Command::Deploy { dir, options } => {
             let (project, client) = (project::read(dir)?, context.client()?);
@@ -122,14 +124,32 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 follow_rollout(&client, &project.name, options).await
             })
         }
-        Command::Run { dir } => context.block_on(local::run(&context.client()?, &project::read(dir)?, dir)),
-        Command::Logs { name, follow, lines, output } => {
-            log_search::run(&[("process", Some(name.to_string()))], *lines, *follow, *output, context)
+        Command::Run { dir } => {
+            context.block_on(local::run(&context.client()?, &project::read(dir)?, dir))
         }
-        Command::Scale { name, instances, options } => context.block_on(async {
+        Command::Logs {
+            name,
+            follow,
+            lines,
+            output,
+        } => log_search::run(
+            &[("process", Some(name.to_string()))],
+            *lines,
+            *follow,
+            *output,
+            context,
+        ),
+        Command::Scale {
+            name,
+            instances,
+            options,
+        } => context.block_on(async {
             let client = context.client()?;
             edit(&client, name.as_str(), |old| {
-                Ok(ApplicationSpec { instances: *instances, ..existing(old, name.as_str())?.spec })
+                Ok(ApplicationSpec {
+                    instances: *instances,
+                    ..existing(old, name.as_str())?.spec
+                })
             })
             .await?;
             follow_rollout(&client, name, options).await
@@ -140,17 +160,31 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 /// Deploys a project unless its application exists, and applies the other YAML files of its directory. Returns its URLs.
 pub(super) async fn install(client: &Client, dir: &Path) -> Result<Vec<String>, Failure> {
     let project = project::read(dir)?;
-    if client.resources::<ApplicationSpec>().get_opt(project.name.as_str()).await?.is_none() {
+    if client
+        .resources::<ApplicationSpec>()
+        .get_opt(project.name.as_str())
+        .await?
+        .is_none()
+    {
         deploy(client, &project, dir).await?;
-        let files =
-            std::fs::read_dir(dir).map_err(Failure::file("read", dir))?.flatten().map(|entry| entry.path());
-        for file in files
-            .filter(|file| file.extension().is_some_and(|it| it == "yaml") && !file.ends_with(PROJECT_FILE))
-        {
+        let files = std::fs::read_dir(dir)
+            .map_err(Failure::file("read", dir))?
+            .flatten()
+            .map(|entry| entry.path());
+        for file in files.filter(|file| {
+            file.extension().is_some_and(|it| it == "yaml") && !file.ends_with(PROJECT_FILE)
+        }) {
             apply::apply(client, apply::read(&file)?, false, drop).await?;
         }
     }
-    urls(client, &client.resources::<ApplicationSpec>().get(project.name.as_str()).await?).await
+    urls(
+        client,
+        &client
+            .resources::<ApplicationSpec>()
+            .get(project.name.as_str())
+            .await?,
+    )
+    .await
 }
 
 /// Creates or updates the application. Returns it, or the operation that awaits approval.
@@ -160,8 +194,11 @@ async fn deploy(client: &Client, project: &Project, dir: &Path) -> Result<Value,
     let (mut port, fields) = (free_port(client).await?, project::fields(project, dir)?);
     loop {
         let result = edit::<ApplicationSpec>(client, project.name.as_str(), |old| {
-            let base = old.map(|old| json!(old.spec)).or_else(|| Some(initial_spec(port?, &data_centers)));
-            let base = base.ok_or_else(|| Failure::failed("no port is free for another application"))?;
+            let base = old
+                .map(|old| json!(old.spec))
+                .or_else(|| Some(initial_spec(port?, &data_centers)));
+            let base =
+                base.ok_or_else(|| Failure::failed("no port is free for another application"))?;
             serde_json::from_value(with_fields(base, &fields))
                 .map_err(|error| Failure::because("invalid project", &error))
         });
@@ -174,34 +211,67 @@ async fn deploy(client: &Client, project: &Project, dir: &Path) -> Result<Value,
 }
 
 async fn free_port(client: &Client) -> Result<Option<u16>, Failure> {
-    Ok(dujiang_release::project::free_port(&client.resources::<ApplicationSpec>().list(None).await?))
+    Ok(dujiang_release::project::free_port(
+        &client.resources::<ApplicationSpec>().list(None).await?,
+    ))
 }
 
-async fn follow_rollout(client: &Client, name: &AppId, options: &RolloutOptions) -> Result<(), Failure> {
+async fn follow_rollout(
+    client: &Client,
+    name: &AppId,
+    options: &RolloutOptions,
+) -> Result<(), Failure> {
     let spinner = Progress::new();
     let result = timeout(options.timeout, wait_until_updated(client, name, &spinner)).await;
     spinner.clear();
     let timed_out = |_| {
-        Failure::failed("the rollout has not finished").hint(format!("see `dujiang describe app {name}`"))
+        Failure::failed("the rollout has not finished")
+            .hint(format!("see `dujiang describe app {name}`"))
     };
     let application = result.map_err(timed_out)??;
     if options.output == Format::Json {
         return output::json(&application);
     }
-    output::line(format_args!("{name}: {}", application.status.conditions[0].reason))?;
-    urls(client, &application).await?.iter().try_for_each(output::line)
+    output::line(format_args!(
+        "{name}: {}",
+        application.status.conditions[0].reason
+    ))?;
+    urls(client, &application)
+        .await?
+        .iter()
+        .try_for_each(output::line)
 }
 
 /// The address of each route at one gateway, with the `Host` header that it needs.
-async fn urls(client: &Client, Application { spec, .. }: &Application) -> Result<Vec<String>, Failure> {
+async fn urls(
+    client: &Client,
+    Application { spec, .. }: &Application,
+) -> Result<Vec<String>, Failure> {
     let hosts = client.resources::<HostSpec>().list(None).await?;
-    let host = hosts.iter().find(|host| spec.data_centers.contains(&host.spec.dc));
-    let (Some(host), Some(hostname)) = (host, spec.hostnames.first()) else { return Ok(Vec::new()) };
-    let gateway = host
-        .spec
-        .gateway_url(&client.resources::<DataCenterSpec>().get(host.spec.dc.as_str()).await?.spec.gateway);
-    let header = if spec.shares_default_host() { String::new() } else { format!(" (Host: {hostname})") };
-    Ok(spec.routes.iter().map(|route| format!("{gateway}{}{header}", route.prefix)).collect())
+    let host = hosts
+        .iter()
+        .find(|host| spec.data_centers.contains(&host.spec.dc));
+    let (Some(host), Some(hostname)) = (host, spec.hostnames.first()) else {
+        return Ok(Vec::new());
+    };
+    let gateway = host.spec.gateway_url(
+        &client
+            .resources::<DataCenterSpec>()
+            .get(host.spec.dc.as_str())
+            .await?
+            .spec
+            .gateway,
+    );
+    let header = if spec.shares_default_host() {
+        String::new()
+    } else {
+        format!(" (Host: {hostname})")
+    };
+    Ok(spec
+        .routes
+        .iter()
+        .map(|route| format!("{gateway}{}{header}", route.prefix))
+        .collect())
 }
 
 /// Waits until the application's condition is true and its databases exist.
@@ -211,15 +281,23 @@ async fn wait_until_updated(
     spinner: &Progress,
 ) -> Result<Application, Failure> {
     loop {
-        let application = client.resources::<ApplicationSpec>().get(name.as_str()).await?;
+        let application = client
+            .resources::<ApplicationSpec>()
+            .get(name.as_str())
+            .await?;
         let is_current = application.status.observed_generation == application.metadata.generation;
-        match application.status.conditions.first().filter(|_| is_current).map(|it| (it.status, &it.reason)) {
+        match application
+            .status
+            .conditions
+            .first()
+            .filter(|_| is_current)
+            .map(|it| (it.status, &it.reason))
+        {
             Some((ConditionStatus::True, _)) => {
                 let units = client.resources::<UnitSpec>().list(None).await?;
-                if units
-                    .iter()
-                    .all(|it| it.spec.application != *name || it.status.phase != Phase::Initializing)
-                {
+                if units.iter().all(|it| {
+                    it.spec.application != *name || it.status.phase != Phase::Initializing
+                }) {
                     return Ok(application);
                 }
                 spinner.update("creating the database");

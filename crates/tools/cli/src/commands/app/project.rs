@@ -24,22 +24,38 @@ impl Template {
     pub(super) fn create(self, name: &AppId) -> Result<(), Failure> {
         let files: &[_] = match self {
             Self::Python => &[
-                (PROJECT_FILE, include_str!("../../../templates/python/dujiang.yaml")),
+                (
+                    PROJECT_FILE,
+                    include_str!("../../../templates/python/dujiang.yaml"),
+                ),
                 ("app.py", include_str!("../../../templates/python/app.py")),
             ],
             Self::Java => &[
-                (PROJECT_FILE, include_str!("../../../templates/java/dujiang.yaml")),
+                (
+                    PROJECT_FILE,
+                    include_str!("../../../templates/java/dujiang.yaml"),
+                ),
                 ("App.java", include_str!("../../../templates/java/App.java")),
             ],
             Self::Rust => &[
-                (PROJECT_FILE, include_str!("../../../templates/rust/dujiang.yaml")),
-                ("Cargo.toml", include_str!("../../../templates/rust/Cargo.toml.in")),
-                ("src/main.rs", include_str!("../../../templates/rust/main.rs")),
+                (
+                    PROJECT_FILE,
+                    include_str!("../../../templates/rust/dujiang.yaml"),
+                ),
+                (
+                    "Cargo.toml",
+                    include_str!("../../../templates/rust/Cargo.toml.in"),
+                ),
+                (
+                    "src/main.rs",
+                    include_str!("../../../templates/rust/main.rs"),
+                ),
             ],
         };
         let dir = Path::new(name.as_str());
-        let absolute =
-            fs::create_dir(dir).and_then(|()| dir.canonicalize()).map_err(Failure::file("create", dir))?;
+        let absolute = fs::create_dir(dir)
+            .and_then(|()| dir.canonicalize())
+            .map_err(Failure::file("create", dir))?;
         for (file, text) in files {
             let path = dir.join(file);
             let text = text
@@ -58,7 +74,8 @@ pub(crate) fn read(dir: &Path) -> Result<Project, Failure> {
     let text = fs::read_to_string(&path).map_err(|error| {
         Failure::file("read", &path)(error).hint("`dujiang app new NAME` creates a project")
     })?;
-    Project::parse(&text).map_err(|(_, cause)| Failure::usage(format!("{}: {cause}", path.display())))
+    Project::parse(&text)
+        .map_err(|(_, cause)| Failure::usage(format!("{}: {cause}", path.display())))
 }
 
 /// The fields of the application's spec for a deployment without a release, which carries the files as text.
@@ -68,7 +85,8 @@ pub(super) fn fields(project: &Project, dir: &Path) -> Result<Map<String, Value>
         let hint = "`app deploy` takes only text files; a release can have any file or directory";
         template.files.insert(
             name.clone(),
-            fs::read_to_string(&path).map_err(|error| Failure::file("read", &path)(error).hint(hint))?,
+            fs::read_to_string(&path)
+                .map_err(|error| Failure::file("read", &path)(error).hint(hint))?,
         );
     }
     Ok(project.fields(&template))

@@ -34,17 +34,27 @@ pub(super) struct UnitArgs {
 pub(super) fn get<T: DeserializeOwned>(path: &str, context: &Context) -> Result<T, Failure> {
     let (client, progress) = (context.client()?, Progress::new());
     progress.update("waiting for the agents");
-    context.call(client.request(Method::GET, path).timeout(AGENT_TIMEOUT).json())
+    context.call(
+        client
+            .request(Method::GET, path)
+            .timeout(AGENT_TIMEOUT)
+            .json(),
+    )
 }
 
 pub(super) fn view(unit: &UnitId, context: &Context) -> Result<DatabaseView, Failure> {
     let mut all: BTreeMap<UnitId, DatabaseView> = get("/v1/databases", context)?;
-    all.remove(unit)
-        .ok_or_else(|| Failure::failed(format!("there is no unit {unit}")).hint("see `dujiang db list`"))
+    all.remove(unit).ok_or_else(|| {
+        Failure::failed(format!("there is no unit {unit}")).hint("see `dujiang db list`")
+    })
 }
 
 pub(super) fn or_dash(text: String) -> Cell {
-    if text.is_empty() { "-".into() } else { text.into() }
+    if text.is_empty() {
+        "-".into()
+    } else {
+        text.into()
+    }
 }
 
 pub(super) fn databases(format: Format, context: &Context) -> Result<(), Failure> {
@@ -80,30 +90,55 @@ pub(super) fn databases(format: Format, context: &Context) -> Result<(), Failure
                 _ => or_dash(join(&view.slots)),
             },
             view.home.as_str().into(),
-            or_dash(join(reports().filter_map(|it| it.version.as_ref()).collect::<BTreeSet<_>>())),
-            or_dash(join(reports().filter_map(|it| it.bytes).max().map(format::bytes))),
+            or_dash(join(
+                reports()
+                    .filter_map(|it| it.version.as_ref())
+                    .collect::<BTreeSet<_>>(),
+            )),
+            or_dash(join(
+                reports().filter_map(|it| it.bytes).max().map(format::bytes),
+            )),
             age(BackupStatus::backed_up_at),
             age(BackupStatus::verified_at),
             age(BackupStatus::restorable_until),
-            or_dash(join(reports().flat_map(|it| &it.pending_restart).collect::<BTreeSet<_>>())),
+            or_dash(join(
+                reports()
+                    .flat_map(|it| &it.pending_restart)
+                    .collect::<BTreeSet<_>>(),
+            )),
         ]);
     }
     table.print()?;
-    let mut errors = all.iter().filter_map(|(unit, view)| Some((unit, view.backups()?.error.as_ref()?)));
+    let mut errors = all
+        .iter()
+        .filter_map(|(unit, view)| Some((unit, view.backups()?.error.as_ref()?)));
     errors.try_for_each(|(unit, error)| output::line(format_args!("{unit}: {error}")))
 }
 
-pub(super) fn backups(UnitArgs { unit, output }: &UnitArgs, context: &Context) -> Result<(), Failure> {
+pub(super) fn backups(
+    UnitArgs { unit, output }: &UnitArgs,
+    context: &Context,
+) -> Result<(), Failure> {
     let all: Vec<Series> = get(&format!("/v1/units/{unit}/backups"), context)?;
     if *output == Format::Json {
         return output::json(&all);
     }
-    let mut table = Table::new(&["SERIES", "BACKUP", "TYPE", "FINISHED", "SIZE", "STORED", "VERIFIED"]);
-    for (series, backup) in all.iter().flat_map(|series| series.backups.iter().map(move |it| (series, it))) {
+    let mut table = Table::new(&[
+        "SERIES", "BACKUP", "TYPE", "FINISHED", "SIZE", "STORED", "VERIFIED",
+    ]);
+    for (series, backup) in all
+        .iter()
+        .flat_map(|series| series.backups.iter().map(move |it| (series, it)))
+    {
         table.row([
             series.name.as_str().into(),
             backup.label.as_str().into(),
-            if backup.kind == BackupType::Full { "full" } else { "differential" }.into(),
+            if backup.kind == BackupType::Full {
+                "full"
+            } else {
+                "differential"
+            }
+            .into(),
             backup.finished_at.to_string().into(),
             format::bytes(backup.bytes).into(),
             format::bytes(backup.stored_bytes).into(),
@@ -115,33 +150,53 @@ pub(super) fn backups(UnitArgs { unit, output }: &UnitArgs, context: &Context) -
         ]);
     }
     table.print()?;
-    all.iter().filter_map(|series| series.error.as_ref()).try_for_each(output::line)?;
+    all.iter()
+        .filter_map(|series| series.error.as_ref())
+        .try_for_each(output::line)?;
     match view(unit, context)?.backups() {
-        Some(BackupStatus { series: Some(series), windows, .. }) => {
-            output::line(format_args!("current series: {}; {}", series.name, describe_windows(windows)))
-        }
+        Some(BackupStatus {
+            series: Some(series),
+            windows,
+            ..
+        }) => output::line(format_args!(
+            "current series: {}; {}",
+            series.name,
+            describe_windows(windows)
+        )),
         _ => Ok(()),
     }
 }
 
-pub(super) fn copies(UnitArgs { unit, output }: &UnitArgs, context: &Context) -> Result<(), Failure> {
+pub(super) fn copies(
+    UnitArgs { unit, output }: &UnitArgs,
+    context: &Context,
+) -> Result<(), Failure> {
     let view = view(unit, context)?;
     if *output == Format::Json {
         return output::json(
-            &view.replicas.iter().map(|(dc, it)| (dc, &it.copies)).collect::<BTreeMap<_, _>>(),
+            &view
+                .replicas
+                .iter()
+                .map(|(dc, it)| (dc, &it.copies))
+                .collect::<BTreeMap<_, _>>(),
         );
     }
     let mut table = Table::new(&["COPY", "DC", "AS OF", "SOURCE"]);
     for (dc, copy) in view.copies() {
-        let role = copy
-            .primary_epoch
-            .map_or_else(|| "a standby".to_owned(), |epoch| format!("the primary of epoch {epoch}"));
-        let source = copy.backup.as_ref().map_or(role, |label| format!("backup {label}"));
+        let role = copy.primary_epoch.map_or_else(
+            || "a standby".to_owned(),
+            |epoch| format!("the primary of epoch {epoch}"),
+        );
+        let source = copy
+            .backup
+            .as_ref()
+            .map_or(role, |label| format!("backup {label}"));
         table.row(
             [
                 copy.name.clone(),
                 dc.to_string(),
-                copy.recovered_until.map_or_else(|| "not opened yet".to_owned(), |at| format!("{at:.0}")),
+                copy.recovered_until
+                    .map_or_else(|| "not opened yet".to_owned(), |at| format!("{at:.0}")),
                 source,
             ]
             .map(Cell::from),
@@ -150,22 +205,46 @@ pub(super) fn copies(UnitArgs { unit, output }: &UnitArgs, context: &Context) ->
     table.print()
 }
 
-pub(super) fn sessions(UnitArgs { unit, output }: &UnitArgs, context: &Context) -> Result<(), Failure> {
+pub(super) fn sessions(
+    UnitArgs { unit, output }: &UnitArgs,
+    context: &Context,
+) -> Result<(), Failure> {
     let sessions: Vec<DatabaseSession> = get(&format!("/v1/units/{unit}/sessions"), context)?;
     if *output == Format::Json {
         return output::json(&sessions);
     }
-    let mut table =
-        Table::new(&["PID", "USER", "CLIENT", "STATE", "TRANSACTION", "WAITING FOR", "BLOCKED BY", "QUERY"]);
+    let mut table = Table::new(&[
+        "PID",
+        "USER",
+        "CLIENT",
+        "STATE",
+        "TRANSACTION",
+        "WAITING FOR",
+        "BLOCKED BY",
+        "QUERY",
+    ]);
     for session in sessions {
         // An application chooses this text, so it must not control the terminal.
         let query = session
             .query
             .split(|it: char| it.is_whitespace() || it.is_control())
             .filter(|word| !word.is_empty());
-        let query: String = query.collect::<Vec<_>>().join(" ").chars().take(QUERY_CHARS_MAX).collect();
-        let DatabaseSession { pid, user, client, state, transaction_ms, wait_event, blocked_by, .. } =
-            session;
+        let query: String = query
+            .collect::<Vec<_>>()
+            .join(" ")
+            .chars()
+            .take(QUERY_CHARS_MAX)
+            .collect();
+        let DatabaseSession {
+            pid,
+            user,
+            client,
+            state,
+            transaction_ms,
+            wait_event,
+            blocked_by,
+            ..
+        } = session;
         let age = join(transaction_ms.map(format::seconds));
         table.row(
             [

@@ -68,7 +68,10 @@ fn read_migrations(dir: &Path) -> Result<Vec<Migration>, Failure> {
         migrations.push(Migration::from_file(&name, sql).ok_or_else(unnumbered)?);
     }
     if migrations.is_empty() {
-        return Err(Failure::rejected(format!("{} contains no .sql file", dir.display())));
+        return Err(Failure::rejected(format!(
+            "{} contains no .sql file",
+            dir.display()
+        )));
     }
     migrations.sort_by_key(|migration| migration.version);
     Ok(migrations)
@@ -77,18 +80,36 @@ fn read_migrations(dir: &Path) -> Result<Vec<Migration>, Failure> {
 pub(super) fn migrate(args: &MigrateArgs, context: &Context) -> Result<(), Failure> {
     let (client, application) = (context.client()?, args.application.clone());
     if let Some(dir) = &args.dir {
-        let spec = MigrationSetSpec { migrations: read_migrations(dir)? };
-        context.block_on(edit::<MigrationSetSpec>(&client, application.as_str(), |_| Ok(spec.clone())))?;
+        let spec = MigrationSetSpec {
+            migrations: read_migrations(dir)?,
+        };
+        context.block_on(edit::<MigrationSetSpec>(
+            &client,
+            application.as_str(),
+            |_| Ok(spec.clone()),
+        ))?;
     }
-    let revision =
-        context.call(client.resources::<MigrationSetSpec>().get(application.as_str()))?.metadata.revision;
-    let plan = MigrationPlan { application, revision, lock_timeout_ms: args.lock_timeout_ms };
+    let revision = context
+        .call(
+            client
+                .resources::<MigrationSetSpec>()
+                .get(application.as_str()),
+        )?
+        .metadata
+        .revision;
+    let plan = MigrationPlan {
+        application,
+        revision,
+        lock_timeout_ms: args.lock_timeout_ms,
+    };
     args.selection.start(FleetJob::Migrate(plan), context)
 }
 
 pub(super) fn drift(args: &DriftArgs, context: &Context) -> Result<(), Failure> {
-    let all: BTreeMap<UnitId, SchemaDrift> =
-        get(&format!("/v1/applications/{}/schema", args.application), context)?;
+    let all: BTreeMap<UnitId, SchemaDrift> = get(
+        &format!("/v1/applications/{}/schema", args.application),
+        context,
+    )?;
     if args.output == Format::Json {
         output::json(&all)?;
     } else {
@@ -111,5 +132,9 @@ pub(super) fn drift(args: &DriftArgs, context: &Context) -> Result<(), Failure> 
                 .try_for_each(|line| output::line(format_args!("{unit}: {line}")))?;
         }
     }
-    if all.values().all(SchemaDrift::is_clean) { Ok(()) } else { Err(Failure::silent(1)) }
+    if all.values().all(SchemaDrift::is_clean) {
+        Ok(())
+    } else {
+        Err(Failure::silent(1))
+    }
 }

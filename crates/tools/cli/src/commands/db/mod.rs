@@ -10,7 +10,9 @@ mod upgrade;
 
 use dujiang_api::UnitId;
 use dujiang_api::operation::OperationSpec;
-use dujiang_database::operation::{CancelSession, DatabaseChange, DeleteCopy, FleetJob, GrantWriteAccess};
+use dujiang_database::operation::{
+    CancelSession, DatabaseChange, DeleteCopy, FleetJob, GrantWriteAccess,
+};
 use dujiang_devcluster::Failure;
 
 use self::list::UnitArgs;
@@ -59,7 +61,9 @@ enum Command {
         options: StartOptions,
     },
     /// Take a backup now
-    #[command(after_help = "Examples:\n  dujiang db backup unit-1\n  dujiang db backup --all --full")]
+    #[command(
+        after_help = "Examples:\n  dujiang db backup unit-1\n  dujiang db backup --all --full"
+    )]
     Backup {
         /// Take a full backup even if a differential one is possible
         #[arg(long)]
@@ -89,7 +93,9 @@ enum Command {
         options: StartOptions,
     },
     /// Change PostgreSQL parameters, by a reload or a rolling restart
-    #[command(after_help = "Example:\n  dujiang db configure unit-1 --set work_mem=8MB --reset jit")]
+    #[command(
+        after_help = "Example:\n  dujiang db configure unit-1 --set work_mem=8MB --reset jit"
+    )]
     Configure {
         /// Set a parameter; repeatable
         #[arg(long, value_name = "NAME=VALUE", value_parser = parse_pair, required_unless_present = "reset")]
@@ -130,33 +136,69 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         Command::List { output } => list::databases(*output, context),
         Command::Psql(args) => psql::run(args, context),
         Command::Sessions(args) => list::sessions(args, context),
-        Command::Cancel { unit, pid, terminate, options } => {
-            let params = CancelSession { database: unit.clone(), pid: *pid, terminate: *terminate };
+        Command::Cancel {
+            unit,
+            pid,
+            terminate,
+            options,
+        } => {
+            let params = CancelSession {
+                database: unit.clone(),
+                pid: *pid,
+                terminate: *terminate,
+            };
             operations::start(&OperationSpec::new(&params), options, context)
         }
-        Command::Backup { full, selection } => {
-            selection.start(if *full { FleetJob::FullBackup } else { FleetJob::Backup }, context)
-        }
+        Command::Backup { full, selection } => selection.start(
+            if *full {
+                FleetJob::FullBackup
+            } else {
+                FleetJob::Backup
+            },
+            context,
+        ),
         Command::Backups(args) => list::backups(args, context),
         Command::Verify(selection) => selection.start(FleetJob::Verify, context),
         Command::Restore(args) => restore::restore(args, context),
         Command::Copies(args) => list::copies(args, context),
         Command::Activate(args) => restore::activate(args, context),
-        Command::DeleteCopy { unit, copy, options } => {
-            let params = DeleteCopy { database: unit.clone(), copy: copy.clone() };
+        Command::DeleteCopy {
+            unit,
+            copy,
+            options,
+        } => {
+            let params = DeleteCopy {
+                database: unit.clone(),
+                copy: copy.clone(),
+            };
             operations::start(&OperationSpec::new(&params), options, context)
         }
-        Command::Configure { set, reset, selection } => update(
+        Command::Configure {
+            set,
+            reset,
             selection,
-            DatabaseChange { version: None, set: set.iter().cloned().collect(), reset: reset.clone() },
+        } => update(
+            selection,
+            DatabaseChange {
+                version: None,
+                set: set.iter().cloned().collect(),
+                reset: reset.clone(),
+            },
         ),
         Command::Restart(selection) => update(selection, DatabaseChange::default()),
         Command::Upgrade(args) => upgrade::run(args, context),
         Command::Migrate(args) => migrate::migrate(args, context),
         Command::Drift(args) => migrate::drift(args, context),
         Command::Rotate(selection) => selection.start(FleetJob::Rotate, context),
-        Command::RequestWrite { unit, reason, options } => {
-            let params = GrantWriteAccess { database: unit.clone(), reason: reason.clone() };
+        Command::RequestWrite {
+            unit,
+            reason,
+            options,
+        } => {
+            let params = GrantWriteAccess {
+                database: unit.clone(),
+                reason: reason.clone(),
+            };
             operations::start(&OperationSpec::new(&params), options, context)
         }
         Command::Rebuild(args) => rebuild::run(args, context),

@@ -41,41 +41,78 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let copy =
-        args.copy.as_ref().map(|copy| open_copy(&args.unit, copy, args.dc.clone(), context)).transpose()?;
+    let copy = args
+        .copy
+        .as_ref()
+        .map(|copy| open_copy(&args.unit, copy, args.dc.clone(), context))
+        .transpose()?;
     let client = context.client()?;
-    let dir = tempfile::tempdir().map_err(|e| Failure::because("cannot create a temporary directory", &e))?;
+    let dir = tempfile::tempdir()
+        .map_err(|e| Failure::because("cannot create a temporary directory", &e))?;
     let (ca_file, identity) = (dir.path().join("ca.pem"), dir.path().join("database.pem"));
     let status = context.block_on(async {
-        let unit = client.resources::<UnitSpec>().get(args.unit.as_str()).await?;
+        let unit = client
+            .resources::<UnitSpec>()
+            .get(args.unit.as_str())
+            .await?;
         let address = match copy {
             Some(copy) => copy.address,
-            None => replica_address(&client, &unit, args.dc.as_ref().unwrap_or(&unit.status.home)).await?,
+            None => {
+                replica_address(
+                    &client,
+                    &unit,
+                    args.dc.as_ref().unwrap_or(&unit.status.home),
+                )
+                .await?
+            }
         };
         let failed = |error| Failure::because("cannot create the database certificate", &error);
-        let (key, application) = (SigningRequest::new().map_err(failed)?, &unit.spec.application);
-        let request = DatabaseCredentialsRequest { request: key.pem().to_owned() };
-        let (role, path) = if args.write {
-            (DBA_DATABASE_ROLE, format!("/v1/units/{}/write-credentials", args.unit))
-        } else {
-            (READ_ONLY_DATABASE_ROLE, format!("/v1/applications/{application}/database-credentials"))
+        let (key, application) = (
+            SigningRequest::new().map_err(failed)?,
+            &unit.spec.application,
+        );
+        let request = DatabaseCredentialsRequest {
+            request: key.pem().to_owned(),
         };
-        let DatabaseCredentials { certificate, ca_certificate, mut passwords } =
-            client.post(&path, &request).await?;
+        let (role, path) = if args.write {
+            (
+                DBA_DATABASE_ROLE,
+                format!("/v1/units/{}/write-credentials", args.unit),
+            )
+        } else {
+            (
+                READ_ONLY_DATABASE_ROLE,
+                format!("/v1/applications/{application}/database-credentials"),
+            )
+        };
+        let DatabaseCredentials {
+            certificate,
+            ca_certificate,
+            mut passwords,
+        } = client.post(&path, &request).await?;
         std::fs::write(&ca_file, &ca_certificate).map_err(Failure::file("write", &ca_file))?;
         Bundle::from_response(&key, certificate, ca_certificate)
             .and_then(|it| it.write(&identity))
             .map_err(failed)?;
         let mut psql = Command::new("psql");
-        psql.args(&args.psql).env_remove("PGSERVICE").env_remove("PGHOSTADDR");
-        psql.env("PGHOST", address.ip().to_string()).env("PGPORT", address.port().to_string());
-        psql.env("PGDATABASE", application.as_str()).env("PGUSER", role);
-        psql.env("PGPASSWORD", passwords.remove(&args.unit).unwrap_or_default().0)
-            .env("PGSSLMODE", "verify-full");
-        psql.env("PGSSLROOTCERT", &ca_file).env("PGSSLCERT", &identity).env("PGSSLKEY", &identity);
+        psql.args(&args.psql)
+            .env_remove("PGSERVICE")
+            .env_remove("PGHOSTADDR");
+        psql.env("PGHOST", address.ip().to_string())
+            .env("PGPORT", address.port().to_string());
+        psql.env("PGDATABASE", application.as_str())
+            .env("PGUSER", role);
+        psql.env(
+            "PGPASSWORD",
+            passwords.remove(&args.unit).unwrap_or_default().0,
+        )
+        .env("PGSSLMODE", "verify-full");
+        psql.env("PGSSLROOTCERT", &ca_file)
+            .env("PGSSLCERT", &identity)
+            .env("PGSSLKEY", &identity);
         // Ctrl-C cancels psql's statement, and must not end this process before it has removed the key.
-        let _interrupt =
-            signal(SignalKind::interrupt()).map_err(|e| Failure::because("cannot handle SIGINT", &e))?;
+        let _interrupt = signal(SignalKind::interrupt())
+            .map_err(|e| Failure::because("cannot handle SIGINT", &e))?;
         psql.status().await.map_err(|e| {
             Failure::because("cannot run psql", &e).hint("install the package postgresql-client")
         })
@@ -83,12 +120,22 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     if status.success() {
         return Ok(());
     }
-    Err(Failure::silent(status.code().and_then(|code| code.try_into().ok()).unwrap_or(1)))
+    Err(Failure::silent(
+        status
+            .code()
+            .and_then(|code| code.try_into().ok())
+            .unwrap_or(1),
+    ))
 }
 
 async fn replica_address(client: &Client, unit: &Unit, dc: &DcId) -> Result<SocketAddr, Failure> {
     let placement = unit.status.placement.get(dc);
-    let placement =
-        placement.ok_or_else(|| Failure::failed(format!("{} has no replica in {dc}", unit.name())))?;
-    Ok(client.resources::<HostSpec>().get(placement.host.as_str()).await?.spec.socket(placement.port))
+    let placement = placement
+        .ok_or_else(|| Failure::failed(format!("{} has no replica in {dc}", unit.name())))?;
+    Ok(client
+        .resources::<HostSpec>()
+        .get(placement.host.as_str())
+        .await?
+        .spec
+        .socket(placement.port))
 }

@@ -44,25 +44,43 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let Args { unit, dc, no_wait, timeout, output } = args;
+    let Args {
+        unit,
+        dc,
+        no_wait,
+        timeout,
+        output,
+    } = args;
     let client = context.client()?;
     let (state, quarantine) = context.block_on(async {
-        let (_, request) =
-            run_inline(&client, &RequestRebuild { unit: unit.clone(), dc: dc.clone() }).await?;
+        let (_, request) = run_inline(
+            &client,
+            &RequestRebuild {
+                unit: unit.clone(),
+                dc: dc.clone(),
+            },
+        )
+        .await?;
         if *no_wait {
             return Ok(("requested", None));
         }
         let limit = Duration::from_secs((*timeout).into());
-        let finished = tokio::time::timeout(limit, wait(&client, unit, &request)).await.map_err(|_| {
-            Failure::failed(format!("the rebuild has not finished after {timeout} s"))
-                .hint("follow it with `dujiang status --watch`")
-        })?;
+        let finished = tokio::time::timeout(limit, wait(&client, unit, &request))
+            .await
+            .map_err(|_| {
+                Failure::failed(format!("the rebuild has not finished after {timeout} s"))
+                    .hint("follow it with `dujiang status --watch`")
+            })?;
         Ok(("succeeded", finished?))
     })?;
     if *output == Format::Json {
-        return output::json(&json!({"unit": unit, "dc": dc, "state": state, "quarantine": quarantine}));
+        return output::json(
+            &json!({"unit": unit, "dc": dc, "state": state, "quarantine": quarantine}),
+        );
     }
-    let files = quarantine.map(|old| format!("; the old files are in {}", old.path)).unwrap_or_default();
+    let files = quarantine
+        .map(|old| format!("; the old files are in {}", old.path))
+        .unwrap_or_default();
     output::line(format_args!("rebuild of {unit} in {dc} {state}{files}"))
 }
 
@@ -82,27 +100,47 @@ async fn wait(
             }
             response => response?,
         };
-        let view = status.units.get(unit).ok_or_else(|| Failure::failed(format!("{unit} was deleted")))?;
-        let replica = view.replicas.get(&request.dc).filter(|replica| replica.reporting);
+        let view = status
+            .units
+            .get(unit)
+            .ok_or_else(|| Failure::failed(format!("{unit} was deleted")))?;
+        let replica = view
+            .replicas
+            .get(&request.dc)
+            .filter(|replica| replica.reporting);
         let Some(report) = replica.and_then(|replica| replica.report.as_ref()) else {
             progress.update(format_args!("waiting for the agent in {}", request.dc));
             continue;
         };
-        match (report.health.outcome(request).map(|outcome| &outcome.error), &report.state) {
+        match (
+            report.health.outcome(request).map(|outcome| &outcome.error),
+            &report.state,
+        ) {
             (Some(Some(error)), _) => {
                 return Err(Failure::failed(format!(
                     "the copy failed, and the standby keeps its files: {error}"
                 )));
             }
-            (Some(None), ReplicaState::Following { streaming: true, .. } | ReplicaState::Primary { .. }) => {
+            (
+                Some(None),
+                ReplicaState::Following {
+                    streaming: true, ..
+                }
+                | ReplicaState::Primary { .. },
+            ) => {
                 return Ok(report.health.quarantine.clone());
             }
-            (Some(None), _) => progress.update(format_args!("step 2 of 2: catching up ({})", report.note)),
+            (Some(None), _) => {
+                progress.update(format_args!("step 2 of 2: catching up ({})", report.note))
+            }
             (None, _) if view.unit.status.epoch != request.epoch => {
                 return Err(Failure::failed("a move or failover cancelled the rebuild")
                     .hint("run the command again when the unit is serving"));
             }
-            (None, _) => progress.update(format_args!("step 1 of 2: copying from {}", view.unit.status.home)),
+            (None, _) => progress.update(format_args!(
+                "step 1 of 2: copying from {}",
+                view.unit.status.home
+            )),
         }
     }
 }

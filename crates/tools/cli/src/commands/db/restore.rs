@@ -63,13 +63,17 @@ pub(super) struct ActivateArgs {
 }
 
 pub(super) fn restore(args: &RestoreArgs, context: &Context) -> Result<(), Failure> {
-    let to = args.to.map(RecoveryTarget::Time).or_else(|| args.backup.clone().map(RecoveryTarget::Backup));
+    let to = args
+        .to
+        .map(RecoveryTarget::Time)
+        .or_else(|| args.backup.clone().map(RecoveryTarget::Backup));
     let params = RestoreDatabase {
         database: args.unit.clone(),
-        copy: args
-            .name
-            .clone()
-            .unwrap_or_else(|| Timestamp::now().strftime("restore-%Y%m%d-%H%M%S").to_string()),
+        copy: args.name.clone().unwrap_or_else(|| {
+            Timestamp::now()
+                .strftime("restore-%Y%m%d-%H%M%S")
+                .to_string()
+        }),
         to: to.unwrap_or_default(),
         series: args.series.clone(),
         dc: args.dc.clone(),
@@ -78,11 +82,25 @@ pub(super) fn restore(args: &RestoreArgs, context: &Context) -> Result<(), Failu
 }
 
 pub(super) fn activate(
-    ActivateArgs { unit, copy, dc, options }: &ActivateArgs,
+    ActivateArgs {
+        unit,
+        copy,
+        dc,
+        options,
+    }: &ActivateArgs,
     context: &Context,
 ) -> Result<(), Failure> {
-    let CopyEndpoint { dc, recovered_until, .. } = open_copy(unit, copy, dc.clone(), context)?;
-    let params = ActivateCopy { database: unit.clone(), copy: copy.clone(), dc, as_of: recovered_until };
+    let CopyEndpoint {
+        dc,
+        recovered_until,
+        ..
+    } = open_copy(unit, copy, dc.clone(), context)?;
+    let params = ActivateCopy {
+        database: unit.clone(),
+        copy: copy.clone(),
+        dc,
+        as_of: recovered_until,
+    };
     operations::start(&OperationSpec::new(&params), options, context)
 }
 
@@ -95,6 +113,14 @@ pub(super) fn open_copy(
     dujiang_api::ids::check_name(copy).map_err(|error| Failure::usage(error.to_string()))?;
     let (client, progress) = (context.client()?, Progress::new());
     progress.update(format_args!("starting {copy}"));
-    let request = client.request(Method::POST, &format!("/v1/units/{unit}/copies/{copy}/open"));
-    context.call(request.body(&OpenCopyRequest { dc }).timeout(AGENT_TIMEOUT).json())
+    let request = client.request(
+        Method::POST,
+        &format!("/v1/units/{unit}/copies/{copy}/open"),
+    );
+    context.call(
+        request
+            .body(&OpenCopyRequest { dc })
+            .timeout(AGENT_TIMEOUT)
+            .json(),
+    )
 }

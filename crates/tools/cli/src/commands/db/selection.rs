@@ -14,7 +14,12 @@ pub(super) struct Selection {
     #[arg(required_unless_present_any = ["selector", "all"], conflicts_with_all = ["selector", "all"])]
     pub(super) unit: Option<UnitId>,
     /// The units with these labels, in waves that stop at the first failure
-    #[arg(short = 'l', long, value_name = "KEY=VALUE,...", conflicts_with = "all")]
+    #[arg(
+        short = 'l',
+        long,
+        value_name = "KEY=VALUE,...",
+        conflicts_with = "all"
+    )]
     selector: Option<String>,
     /// All units, in waves that stop at the first failure
     #[arg(long)]
@@ -32,7 +37,11 @@ impl Selection {
             job.for_unit(unit)
         } else {
             let selector = self.selector.clone().unwrap_or_default();
-            OperationSpec::new(&FleetOperation { selector, job, wave_size: self.wave_size })
+            OperationSpec::new(&FleetOperation {
+                selector,
+                job,
+                wave_size: self.wave_size,
+            })
         };
         operations::start(&spec, &self.options, context)
     }

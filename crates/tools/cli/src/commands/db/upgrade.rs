@@ -49,17 +49,27 @@ enum Command {
 pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let (selection, version) = (&args.selection, args.to.clone().unwrap_or_default());
     let unit = match (&args.command, &selection.unit) {
-        (Some(Command::Rollback(selection)), _) => return selection.start(FleetJob::RollBack, context),
-        (Some(Command::Finalize(selection)), _) => return selection.start(FleetJob::Finalize, context),
+        (Some(Command::Rollback(selection)), _) => {
+            return selection.start(FleetJob::RollBack, context);
+        }
+        (Some(Command::Finalize(selection)), _) => {
+            return selection.start(FleetJob::Finalize, context);
+        }
         (None, None) => return selection.start(FleetJob::Upgrade(version), context),
         (None, Some(unit)) => unit,
     };
     let view = list::view(unit, context)?;
-    let running = view.replicas.values().find_map(|report| report.version.as_deref()).unwrap_or(&version);
+    let running = view
+        .replicas
+        .values()
+        .find_map(|report| report.version.as_deref())
+        .unwrap_or(&version);
     let spec = match FleetJob::upgrade(running, &version) {
-        FleetJob::Upgrade(version) => {
-            OperationSpec::new(&UpgradeDatabase { database: unit.clone(), version, into: args.into.clone() })
-        }
+        FleetJob::Upgrade(version) => OperationSpec::new(&UpgradeDatabase {
+            database: unit.clone(),
+            version,
+            into: args.into.clone(),
+        }),
         minor => minor.for_unit(unit),
     };
     operations::start(&spec, &selection.options, context)

@@ -181,28 +181,55 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let drill = |scenario: Scenario, duration: &Option<Duration>, common: &CommonArgs| {
         let report = context.block_on(run_exclusive(data, async |cancel| {
             let client = context.local_client()?;
-            let environment = scenario.environment(&client, data, common.application.as_deref()).await?;
-            let load = LoadSpec { rate: common.rate, keys: common.keys, seed: common.seed };
-            let mut options =
-                Options { load, duration: *duration, ..Options::new(data, &environment.application, cancel) };
+            let environment = scenario
+                .environment(&client, data, common.application.as_deref())
+                .await?;
+            let load = LoadSpec {
+                rate: common.rate,
+                keys: common.keys,
+                seed: common.seed,
+            };
+            let mut options = Options {
+                load,
+                duration: *duration,
+                ..Options::new(data, &environment.application, cancel)
+            };
             options.journal = common.journal.clone().unwrap_or(options.journal);
-            dujiang_drill::request_and_run(&client, &environment, &scenario, &options, &progress).await
+            dujiang_drill::request_and_run(&client, &environment, &scenario, &options, &progress)
+                .await
         }));
         spinner.clear();
         print::report(&report?, common.strict, args.output)
     };
     match &args.command {
-        Command::DcLoss { dc, outage, common } => drill(Scenario::DcLoss(dc.clone()), outage, common),
-        Command::PrimaryCrash { unit, watch, common } => {
-            drill(Scenario::PrimaryCrash(unit.clone()), watch, common)
+        Command::DcLoss { dc, outage, common } => {
+            drill(Scenario::DcLoss(dc.clone()), outage, common)
         }
-        Command::Moves { unit, count, pause, common } => {
-            drill(Scenario::Moves(unit.clone(), *count), pause, common)
-        }
-        Command::RegionLoss { region, lag, outage, approver, common } => {
+        Command::PrimaryCrash {
+            unit,
+            watch,
+            common,
+        } => drill(Scenario::PrimaryCrash(unit.clone()), watch, common),
+        Command::Moves {
+            unit,
+            count,
+            pause,
+            common,
+        } => drill(Scenario::Moves(unit.clone(), *count), pause, common),
+        Command::RegionLoss {
+            region,
+            lag,
+            outage,
+            approver,
+            common,
+        } => {
             let lag = lag.unwrap_or(Scenario::LAG);
             drill(
-                Scenario::RegionLoss { region: region.clone(), lag, approver: approver.clone() },
+                Scenario::RegionLoss {
+                    region: region.clone(),
+                    lag,
+                    approver: approver.clone(),
+                },
                 outage,
                 common,
             )
@@ -216,24 +243,41 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             spinner.clear();
             print::plan_results(&plan, &results?, args.output)
         }
-        Command::Readiness { unit, dc, skip_test_promotion } => {
+        Command::Readiness {
+            unit,
+            dc,
+            skip_test_promotion,
+        } => {
             let scope = readiness::Scope {
                 units: unit.clone(),
                 data_centers: dc.clone(),
                 skip_test_promotion: *skip_test_promotion,
             };
-            let report = context.block_on(readiness::run(&context.local_client()?, data, &scope, &progress));
+            let report = context.block_on(readiness::run(
+                &context.local_client()?,
+                data,
+                &scope,
+                &progress,
+            ));
             spinner.clear();
             print::readiness(report?, args.output)
         }
         Command::Stop => {
             request_stop(data)?;
-            output::line("cancellation requested; the drill reports once the platform has recovered")
+            output::line(
+                "cancellation requested; the drill reports once the platform has recovered",
+            )
         }
         Command::Execute { operation } => {
             let report = context.block_on(run_exclusive(data, async |cancel| {
-                dujiang_drill::execute(&context.local_client()?, data, operation.as_str(), cancel, &progress)
-                    .await
+                dujiang_drill::execute(
+                    &context.local_client()?,
+                    data,
+                    operation.as_str(),
+                    cancel,
+                    &progress,
+                )
+                .await
             }))?;
             print::report(&report, false, args.output)
         }

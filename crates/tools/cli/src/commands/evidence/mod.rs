@@ -94,9 +94,16 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     match &args.command {
         Command::List { output } => list(context, *output),
         Command::Show { id, html, output } => show(context, id, html.as_deref(), *output),
-        Command::Verify { files, keys, output } => {
-            verify::run(files, &trusted_keys(context, keys)?, || fetch_all(context), *output)
-        }
+        Command::Verify {
+            files,
+            keys,
+            output,
+        } => verify::run(
+            files,
+            &trusted_keys(context, keys)?,
+            || fetch_all(context),
+            *output,
+        ),
         Command::Export { dir } => export(context, dir),
         Command::Key { output } => key(context, *output),
     }
@@ -121,7 +128,9 @@ fn show(context: &Context, id: &str, page: Option<&Path>, format: Format) -> Res
         eprintln!("wrote {}", path.display());
         return Ok(());
     }
-    let report = envelope.read_unverified().map_err(|e| Failure::because("cannot decode the report", &e))?;
+    let report = envelope
+        .read_unverified()
+        .map_err(|e| Failure::because("cannot decode the report", &e))?;
     match format {
         Format::Json => output::json(&report),
         Format::Table => print(&report, Paint::stdout()),
@@ -139,15 +148,20 @@ fn export(context: &Context, dir: &Path) -> Result<(), Failure> {
             written += 1;
         }
     }
-    output::line(format_args!("exported {written} of {} reports to {}", envelopes.len(), dir.display()))
+    output::line(format_args!(
+        "exported {written} of {} reports to {}",
+        envelopes.len(),
+        dir.display()
+    ))
 }
 
 fn key(context: &Context, format: Format) -> Result<(), Failure> {
     let list: EvidenceList = context.get("/v1/evidence")?;
     match format {
-        Format::Json => {
-            output::json(&BTreeMap::from([("key", &list.key), ("fingerprint", &list.fingerprint)]))
-        }
+        Format::Json => output::json(&BTreeMap::from([
+            ("key", &list.key),
+            ("fingerprint", &list.fingerprint),
+        ])),
         Format::Table => output::bytes(list.key.as_bytes()),
     }
 }
@@ -160,7 +174,11 @@ fn fetch_all(context: &Context) -> Result<BTreeMap<String, Envelope>, Failure> {
         let list: EvidenceList = client.get("/v1/evidence").await?;
         let mut envelopes = BTreeMap::new();
         for line in &list.items {
-            progress.update(format_args!("reading {} of {}", envelopes.len() + 1, list.items.len()));
+            progress.update(format_args!(
+                "reading {} of {}",
+                envelopes.len() + 1,
+                list.items.len()
+            ));
             // Retention may have deleted the report since it was listed.
             if let Some(envelope) = client.get_opt(&format!("/v1/evidence/{}", line.id)).await? {
                 envelopes.insert(line.id.clone(), envelope);
@@ -173,14 +191,21 @@ fn fetch_all(context: &Context) -> Result<BTreeMap<String, Envelope>, Failure> {
 }
 
 fn write_page(path: &Path, envelope: &Envelope) -> Result<(), Failure> {
-    let page = html::page(envelope).map_err(|e| Failure::because("cannot render the report", &e))?;
-    files::write_atomically(path, page.as_bytes(), files::MODE_PUBLIC).map_err(Failure::file("write", path))
+    let page =
+        html::page(envelope).map_err(|e| Failure::because("cannot render the report", &e))?;
+    files::write_atomically(path, page.as_bytes(), files::MODE_PUBLIC)
+        .map_err(Failure::file("write", path))
 }
 
 /// Loads the given public keys or, if there are none, those in the data directory.
-fn trusted_keys(context: &Context, keys: &[PathBuf]) -> Result<Vec<dujiang_evidence::PublicKey>, Failure> {
+fn trusted_keys(
+    context: &Context,
+    keys: &[PathBuf],
+) -> Result<Vec<dujiang_evidence::PublicKey>, Failure> {
     if keys.is_empty() {
         return evidence_key::public_keys(context.data());
     }
-    keys.iter().map(|path| evidence_key::read_public(path)).collect()
+    keys.iter()
+        .map(|path| evidence_key::read_public(path))
+        .collect()
 }

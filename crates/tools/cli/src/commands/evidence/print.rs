@@ -58,7 +58,11 @@ pub fn print(report: &Report, paint: Paint) -> Result<(), Failure> {
         }
         output::bytes(table.render(paint).as_bytes())?;
         for (layer, ms) in &unit.recovery_ms {
-            output::line(format_args!("{} recovered after {} ms", layer.name(), rounded(*ms)))?;
+            output::line(format_args!(
+                "{} recovered after {} ms",
+                layer.name(),
+                rounded(*ms)
+            ))?;
         }
         if let Some(requests) = unit.requests {
             output::line(format_args!(
@@ -77,7 +81,10 @@ pub fn print(report: &Report, paint: Paint) -> Result<(), Failure> {
             None if rule.unknown => paint.red("unknown"),
             None => "not evaluated".to_owned(),
         };
-        output::line(format_args!("safety check {} {verdict}: {}", rule.name, rule.detail))?;
+        output::line(format_args!(
+            "safety check {} {verdict}: {}",
+            rule.name, rule.detail
+        ))?;
     }
     if let Some(result) = &report.verification {
         output::line(format_args!(
@@ -98,11 +105,21 @@ fn print_measurements(report: &Report, paint: Paint) -> Result<(), Failure> {
     output::line("")?;
     let mut table = Table::new(&["MEASUREMENT", "VALUE", "LIMIT"]);
     for measurement in &report.measurements {
-        let tone = if measurement.is_within() { Tone::Good } else { Tone::Bad };
+        let tone = if measurement.is_within() {
+            Tone::Good
+        } else {
+            Tone::Bad
+        };
         table.row([
             measurement.name.as_str().into(),
-            Cell::new(format!("{} {}", rounded(measurement.value), measurement.unit), tone),
-            measurement.limit.map_or_else(|| "-".to_owned(), rounded).into(),
+            Cell::new(
+                format!("{} {}", rounded(measurement.value), measurement.unit),
+                tone,
+            ),
+            measurement
+                .limit
+                .map_or_else(|| "-".to_owned(), rounded)
+                .into(),
         ]);
     }
     output::bytes(table.render(paint).as_bytes())

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use dujiang_devcluster::Failure;
 use dujiang_mainframe::{
-    CodePage, Codec, DecodeObserver, Framing, Layout, OutputFormat, Reject, StreamError, Totals, decode,
-    encode,
+    CodePage, Codec, DecodeObserver, Framing, Layout, OutputFormat, Reject, StreamError, Totals,
+    decode, encode,
 };
 use serde_json::json;
 
@@ -102,7 +102,10 @@ pub(super) struct Dataset {
 impl Dataset {
     fn load(&self) -> Result<(Codec, Framing), Failure> {
         let layout = Layout::read(&self.copybook, &self.include).map_err(Failure::usage)?;
-        if let Some(edition) = CodePage::load(self.code_page).map_err(Failure::usage)?.edition() {
+        if let Some(edition) = CodePage::load(self.code_page)
+            .map_err(Failure::usage)?
+            .edition()
+        {
             eprintln!("note: CCSID {} follows {edition}", self.code_page);
         }
         let conventions = dujiang_migration::Dataset {
@@ -118,7 +121,9 @@ impl Dataset {
         };
         let (codec, framing) = conventions.open(layout).map_err(Failure::usage)?;
         for name in codec.unselected() {
-            eprintln!("note: the redefinitions of {name} are ignored; choose among them with --select");
+            eprintln!(
+                "note: the redefinitions of {name} are ignored; choose among them with --select"
+            );
         }
         Ok((codec, framing))
     }
@@ -126,14 +131,24 @@ impl Dataset {
 
 /// Opens a file or standard input. Also returns the size of a regular file.
 fn open(path: &Path) -> Result<(impl BufRead, Option<u64>), Failure> {
-    let file = File::open(if path == Path::new("-") { Path::new("/dev/stdin") } else { path })
-        .map_err(Failure::file("read", path))?;
-    let size = file.metadata().ok().filter(std::fs::Metadata::is_file).map(|metadata| metadata.len());
+    let file = File::open(if path == Path::new("-") {
+        Path::new("/dev/stdin")
+    } else {
+        path
+    })
+    .map_err(Failure::file("read", path))?;
+    let size = file
+        .metadata()
+        .ok()
+        .filter(std::fs::Metadata::is_file)
+        .map(|metadata| metadata.len());
     Ok((BufReader::with_capacity(BUFFER_BYTES, file), size))
 }
 
 fn show(progress: &Progress, totals: Totals, size: Option<u64>) {
-    let percent = size.and_then(|size| (100 * totals.bytes).checked_div(size)).map(|it| format!(", {it} %"));
+    let percent = size
+        .and_then(|size| (100 * totals.bytes).checked_div(size))
+        .map(|it| format!(", {it} %"));
     progress.update(format_args!(
         "{} records{}",
         totals.written + totals.rejected,
@@ -154,11 +169,16 @@ impl DecodeObserver for Observer<'_> {
         // An earlier run's rejects may be the only record of them.
         let create = || {
             File::create_new(self.path).map_err(|error| {
-                io::Error::other(format!("cannot create {}: {error}; see --rejects", self.path.display()))
+                io::Error::other(format!(
+                    "cannot create {}: {error}; see --rejects",
+                    self.path.display()
+                ))
             })
         };
         let file = self.file.take().map_or_else(create, Ok)?;
-        self.file.insert(file).write_all(format!("{}\n", json!(reject)).as_bytes())?;
+        self.file
+            .insert(file)
+            .write_all(format!("{}\n", json!(reject)).as_bytes())?;
         self.first.get_or_insert(reject);
         Ok(())
     }
@@ -170,48 +190,100 @@ impl DecodeObserver for Observer<'_> {
 
 pub(super) fn run(command: &Command) -> Result<(), Failure> {
     match command {
-        Command::Layout { copybook, include, output } => {
-            print(&Layout::read(copybook, include).map_err(Failure::usage)?, *output)
-        }
-        Command::Decode { input, dataset, rejects, output } => {
+        Command::Layout {
+            copybook,
+            include,
+            output,
+        } => print(
+            &Layout::read(copybook, include).map_err(Failure::usage)?,
+            *output,
+        ),
+        Command::Decode {
+            input,
+            dataset,
+            rejects,
+            output,
+        } => {
             let ((codec, framing), (reader, size)) = (dataset.load()?, open(input)?);
-            framing.check_size(size.unwrap_or_default()).map_err(|cause| {
-                Failure::usage(cause).hint("check the copybook, --records and --record-length")
-            })?;
-            let format = if output == "csv" { OutputFormat::Csv } else { OutputFormat::JsonLines };
-            let mut observer =
-                Observer { path: rejects, file: None, first: None, progress: Progress::new(), size };
-            let result = decode((&codec, framing), reader, (format, io::stdout().lock()), &mut observer);
+            framing
+                .check_size(size.unwrap_or_default())
+                .map_err(|cause| {
+                    Failure::usage(cause).hint("check the copybook, --records and --record-length")
+                })?;
+            let format = if output == "csv" {
+                OutputFormat::Csv
+            } else {
+                OutputFormat::JsonLines
+            };
+            let mut observer = Observer {
+                path: rejects,
+                file: None,
+                first: None,
+                progress: Progress::new(),
+                size,
+            };
+            let result = decode(
+                (&codec, framing),
+                reader,
+                (format, io::stdout().lock()),
+                &mut observer,
+            );
             observer.progress.clear();
             match (result, observer.first) {
-                (Err(StreamError::Io(error)), _) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+                (Err(StreamError::Io(error)), _) if error.kind() == io::ErrorKind::BrokenPipe => {
+                    Ok(())
+                }
                 (Err(error), _) => Err(Failure::failed(format!("{}: {error}", input.display()))),
                 (Ok(_), None) => Ok(()),
                 (
-                    Ok(Totals { written, rejected, .. }),
-                    Some(Reject { record, field, offset, bytes, reason, .. }),
+                    Ok(Totals {
+                        written, rejected, ..
+                    }),
+                    Some(Reject {
+                        record,
+                        field,
+                        offset,
+                        bytes,
+                        reason,
+                        ..
+                    }),
                 ) => {
-                    let first =
-                        format!("record {record}, {field} at offset {offset} ({bytes:.40}): {reason}");
+                    let first = format!(
+                        "record {record}, {field} at offset {offset} ({bytes:.40}): {reason}"
+                    );
                     let message = format!(
                         "{rejected} of {} records were rejected; the first is {first}",
                         written + rejected
                     );
-                    Err(Failure::failed(message).hint(format!("{} has all of them", rejects.display())))
+                    Err(Failure::failed(message)
+                        .hint(format!("{} has all of them", rejects.display())))
                 }
             }
         }
-        Command::Encode { input, dataset, out, output } => {
+        Command::Encode {
+            input,
+            dataset,
+            out,
+            output,
+        } => {
             let ((codec, framing), (reader, size), progress) =
                 (dataset.load()?, open(input)?, Progress::new());
-            let dir = out.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."));
+            let dir = out
+                .parent()
+                .filter(|dir| *dir != Path::new(""))
+                .unwrap_or(Path::new("."));
             let file = tempfile::NamedTempFile::new_in(dir).map_err(Failure::file("write", out))?;
-            let result =
-                encode((&codec, framing), reader, BufWriter::with_capacity(BUFFER_BYTES, &file), &|totals| {
+            let result = encode(
+                (&codec, framing),
+                reader,
+                BufWriter::with_capacity(BUFFER_BYTES, &file),
+                &|totals| {
                     show(&progress, totals, size);
-                });
+                },
+            );
             progress.clear();
-            let totals = result.map_err(|error| Failure::failed(format!("{}: {error}", input.display())))?;
+            let totals =
+                result.map_err(|error| Failure::failed(format!("{}: {error}", input.display())))?;
             file.as_file()
                 .sync_all()
                 .and_then(|()| Ok(file.persist(out)?))
@@ -219,7 +291,11 @@ pub(super) fn run(command: &Command) -> Result<(), Failure> {
             if *output == Format::Json {
                 output::json(&totals)
             } else {
-                output::line(format_args!("{}: {} records", out.display(), totals.written))
+                output::line(format_args!(
+                    "{}: {} records",
+                    out.display(),
+                    totals.written
+                ))
             }
         }
     }
@@ -227,16 +303,27 @@ pub(super) fn run(command: &Command) -> Result<(), Failure> {
 
 fn print(layout: &Layout, format: Format) -> Result<(), Failure> {
     if format == Format::Json {
-        return output::json(&json!({"record_length": layout.record_length(), "items": layout.rows()}));
+        return output::json(
+            &json!({"record_length": layout.record_length(), "items": layout.rows()}),
+        );
     }
     let mut table = Table::new(&["ITEM", "OFFSET", "LENGTH", "TYPE", "CLAUSES"]);
     for row in layout.rows() {
         let name = format!("{}{:02} {}", "  ".repeat(row.depth), row.level, row.name);
         table.row(
-            [name, row.offset.to_string(), row.length.to_string(), row.kind.to_owned(), row.clauses]
-                .map(Into::into),
+            [
+                name,
+                row.offset.to_string(),
+                row.length.to_string(),
+                row.kind.to_owned(),
+                row.clauses,
+            ]
+            .map(Into::into),
         );
     }
     table.print()?;
-    output::line(format_args!("The record has at most {} bytes.", layout.record_length()))
+    output::line(format_args!(
+        "The record has at most {} bytes.",
+        layout.record_length()
+    ))
 }

@@ -101,8 +101,13 @@ fn failed(Error(message): Error) -> Failure {
 
 impl Import {
     async fn connect(&self, client: &Client, data: &Path) -> Result<Target, Failure> {
-        let (name, application) =
-            (&self.application, client.resources::<ApplicationSpec>().get(&self.application).await?);
+        let (name, application) = (
+            &self.application,
+            client
+                .resources::<ApplicationSpec>()
+                .get(&self.application)
+                .await?,
+        );
         let access = application.spec.hooks.and_then(|hooks| hooks.import);
         let access = access.ok_or_else(|| {
             Failure::failed(format!("{name} has no import API")).hint("declare spec.hooks.import")
@@ -116,7 +121,9 @@ impl Import {
                     &access.token.request("dujiang-migration"),
                 )
                 .await;
-            issued.map_err(|error| Failure::from(error).hint("pass --token-file"))?.access_token
+            issued
+                .map_err(|error| Failure::from(error).hint("pass --token-file"))?
+                .access_token
         };
         let mut environment = Environment::fetch(client, data, Some(name)).await?;
         environment.credentials.token = Some(Secret(token.clone()));
@@ -126,16 +133,34 @@ impl Import {
             .timeout(REQUEST_TIMEOUT)
             .build()
             .map_err(|e| Failure::because("cannot create an HTTP client", &e))?;
-        let gateways =
-            Endpoints::new(http, environment.gateways.iter().map(|it| it.url.clone()).collect(), Some(token));
-        Target::new(gateways, environment.units.values().map(|unit| unit.slots.clone()).collect(), &self.name)
-            .map_err(failed)
+        let gateways = Endpoints::new(
+            http,
+            environment
+                .gateways
+                .iter()
+                .map(|it| it.url.clone())
+                .collect(),
+            Some(token),
+        );
+        Target::new(
+            gateways,
+            environment
+                .units
+                .values()
+                .map(|unit| unit.slots.clone())
+                .collect(),
+            &self.name,
+        )
+        .map_err(failed)
     }
 
     /// Only a platform outside production issues the token, and without a legacy backend no request can leave it.
     async fn require_rehearsal(&self, client: &Client, reason: &str) -> Result<(), Failure> {
         let is_legacy = |spec: &ExternalSystemSpec| {
-            spec.backend.iter().flat_map(|it| &it.legacy_of).any(|it| it.as_str() == self.application)
+            spec.backend
+                .iter()
+                .flat_map(|it| &it.legacy_of)
+                .any(|it| it.as_str() == self.application)
         };
         let systems = client.resources::<ExternalSystemSpec>().list(None).await?;
         if self.token_file.is_some() || systems.iter().any(|system| is_legacy(&system.spec)) {
@@ -149,18 +174,30 @@ impl Import {
     async fn discard(&self, client: &Client, data: &Path) -> Result<ImportState, Failure> {
         use ImportState::{Discarded, Draining, Held, Live, Loading, Returned, Sealed};
         self.require_own(client).await?;
-        let (target, progress) = (self.connect(client, data).await?, crate::progress::Progress::new());
+        let (target, progress) = (
+            self.connect(client, data).await?,
+            crate::progress::Progress::new(),
+        );
         let units = target.partial_status().await.map_err(failed)?;
-        let is_rehearsed = units.iter().any(|unit| !matches!(unit.state, Loading | Held | Discarded));
+        let is_rehearsed = units
+            .iter()
+            .any(|unit| !matches!(unit.state, Loading | Held | Discarded));
         if is_rehearsed {
             self.require_rehearsal(client, "the import is live").await?;
         }
         progress.update("closing the accounts");
         for (from, to) in [(Live, Draining), (Draining, Sealed)] {
-            let is_reached = async || Ok(target.status().await?.iter().any(|unit| unit.state == from));
+            let is_reached =
+                async || Ok(target.status().await?.iter().any(|unit| unit.state == from));
             if is_rehearsed && is_reached().await.map_err(failed)? {
                 target.set_state(to).await.map_err(failed)?;
-                while target.status().await.map_err(failed)?.iter().any(|unit| unit.pending > 0) {
+                while target
+                    .status()
+                    .await
+                    .map_err(failed)?
+                    .iter()
+                    .any(|unit| unit.pending > 0)
+                {
                     tokio::time::sleep(DRAIN_POLL).await;
                 }
             }
@@ -181,8 +218,12 @@ impl Import {
             .iter()
             .find(|wave| wave.status.import == self.name || wave.name() == self.name)
         {
-            Some(wave) => Err(Failure::failed(format!("{} belongs to the wave {}", self.name, wave.name()))
-                .hint("cancel its operation, or fall back")),
+            Some(wave) => {
+                Err(
+                    Failure::failed(format!("{} belongs to the wave {}", self.name, wave.name()))
+                        .hint("cancel its operation, or fall back"),
+                )
+            }
             None => Ok(()),
         }
     }
@@ -191,7 +232,12 @@ impl Import {
 impl Job {
     fn extract(&self) -> Result<Extract, Failure> {
         let mapping = Mapping::read(&self.mapping).map_err(Failure::usage)?;
-        Ok(Extract { mapping, dir: self.extract.clone(), position: self.position, is_delta: self.delta })
+        Ok(Extract {
+            mapping,
+            dir: self.extract.clone(),
+            position: self.position,
+            is_delta: self.delta,
+        })
     }
 
     async fn load(&self, client: &Client, data: &Path, dry_run: bool) -> Result<bool, Failure> {
@@ -199,7 +245,10 @@ impl Job {
         let mut rejects = FindingsFile::create(&self.out, "rejects.jsonl", |file| file)?;
         if !dry_run {
             self.import.require_own(client).await?;
-            target.set_state(ImportState::Loading).await.map_err(failed)?;
+            target
+                .set_state(ImportState::Loading)
+                .await
+                .map_err(failed)?;
             eprintln!(
                 "note: end-of-day processing waits until the import is live, or `dujiang mainframe discard {}`",
                 self.import.name
@@ -214,14 +263,20 @@ impl Job {
         }
         report::print_load(&result, if dry_run { "VALID" } else { "LOADED" })?;
         if !is_clean {
-            output::line(format_args!("{} has the rejected records", rejects.path.display()))?;
+            output::line(format_args!(
+                "{} has the rejected records",
+                rejects.path.display()
+            ))?;
         }
         Ok(is_clean)
     }
 
     async fn reconcile(&self, client: &Client, data: &Path) -> Result<bool, Failure> {
-        let (started_at, extract, target) =
-            (Timestamp::now(), self.extract()?, self.import.connect(client, data).await?);
+        let (started_at, extract, target) = (
+            Timestamp::now(),
+            self.extract()?,
+            self.import.connect(client, data).await?,
+        );
         let is_takeover = target
             .status()
             .await
@@ -235,7 +290,11 @@ impl Job {
         let result = reconcile(
             &extract,
             &target,
-            if is_takeover { Scope::Takeover } else { Scope::Records },
+            if is_takeover {
+                Scope::Takeover
+            } else {
+                Scope::Records
+            },
             &mut breaks,
         )
         .await;
@@ -244,8 +303,10 @@ impl Job {
         if self.output == Format::Table {
             report::print_reconciliation(&result, &breaks.first)?;
         }
-        let subject =
-            format!("reconciliation of the import {} in {}", self.import.name, self.import.application);
+        let subject = format!(
+            "reconciliation of the import {} in {}",
+            self.import.name, self.import.application
+        );
         let page = report::sign(
             client,
             (subject, started_at),
@@ -255,7 +316,9 @@ impl Job {
         )
         .await?;
         if self.output == Format::Json {
-            output::json(&json!({"reconciliation": result, "breaks": breaks.path, "report": page}))?;
+            output::json(
+                &json!({"reconciliation": result, "breaks": breaks.path, "report": page}),
+            )?;
         } else {
             output::line(format_args!(
                 "{} is the signed report, and {} has all breaks",
@@ -267,32 +330,45 @@ impl Job {
     }
 
     async fn parallel_run(&self, client: &Client, data: &Path) -> Result<bool, Failure> {
-        self.import.require_rehearsal(client, "a parallel run posts transactions").await?;
+        self.import
+            .require_rehearsal(client, "a parallel run posts transactions")
+            .await?;
         self.import.require_own(client).await?;
         let (extract, target) = (self.extract()?, self.import.connect(client, data).await?);
         let units = target.status().await.map_err(failed)?;
         // The units would refuse too, but only once the import is held, when `load` can no longer correct it.
         if units.iter().any(|unit| !unit.is_reconciled) {
-            return Err(Failure::failed(format!("the import {} is not reconciled", self.import.name))
-                .hint("run `dujiang mainframe reconcile` with the extract that is loaded"));
+            return Err(Failure::failed(format!(
+                "the import {} is not reconciled",
+                self.import.name
+            ))
+            .hint("run `dujiang mainframe reconcile` with the extract that is loaded"));
         }
         if units.iter().any(|unit| unit.state == ImportState::Loading) {
             target.set_state(ImportState::Held).await.map_err(failed)?;
         }
         target.set_state(ImportState::Live).await.map_err(failed)?;
         let mut breaks = FindingsFile::create(&self.out, "breaks.csv", csv::Writer::from_writer)?;
-        let day = std::fs::canonicalize(&self.extract).map_err(Failure::file("read", &self.extract))?;
+        let day =
+            std::fs::canonicalize(&self.extract).map_err(Failure::file("read", &self.extract))?;
         let result = replay(
             &extract,
             &target,
-            &format!("{}-{}", self.import.name, day.file_name().unwrap_or_default().display()),
+            &format!(
+                "{}-{}",
+                self.import.name,
+                day.file_name().unwrap_or_default().display()
+            ),
             &mut breaks,
         )
         .await;
         breaks.progress.clear();
         let (result, path) = (result.map_err(failed)?, self.out.join("differences.csv"));
         let written = csv::Writer::from_path(&path).and_then(|mut file| {
-            result.differences.iter().try_for_each(|it| file.serialize(it))?;
+            result
+                .differences
+                .iter()
+                .try_for_each(|it| file.serialize(it))?;
             Ok(file.flush()?)
         });
         written.map_err(Failure::file("write", &path))?;
@@ -314,14 +390,29 @@ fn print_replay(result: &ReplayReport) -> Result<(), Failure> {
     for (side, outcomes) in [("legacy", &result.legacy), ("target", &result.target)] {
         output::line(format_args!(
             "{side}: {}",
-            dujiang_api::validation::join(outcomes.iter().map(|(name, count)| format!("{count} {name}")))
+            dujiang_api::validation::join(
+                outcomes
+                    .iter()
+                    .map(|(name, count)| format!("{count} {name}"))
+            )
         ))?;
     }
     let mut table = Table::new(&["CAUSE", "TRANSACTIONS", "CLOSING BREAKS"]);
     for (name, cause) in &result.causes {
-        table.row([name.clone(), cause.transactions.to_string(), cause.breaks.to_string()].map(Into::into));
+        table.row(
+            [
+                name.clone(),
+                cause.transactions.to_string(),
+                cause.breaks.to_string(),
+            ]
+            .map(Into::into),
+        );
     }
-    if result.causes.is_empty() { output::line("no differences") } else { table.print() }
+    if result.causes.is_empty() {
+        output::line("no differences")
+    } else {
+        table.print()
+    }
 }
 
 pub(super) fn run(command: &Command, context: &Context) -> Result<(), Failure> {
@@ -341,5 +432,9 @@ pub(super) fn run(command: &Command, context: &Context) -> Result<(), Failure> {
             }
         }
     })?;
-    if is_clean { Ok(()) } else { Err(Failure::silent(1)) }
+    if is_clean {
+        Ok(())
+    } else {
+        Err(Failure::silent(1))
+    }
 }

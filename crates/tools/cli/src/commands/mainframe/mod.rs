@@ -28,7 +28,10 @@ enum Command {
     #[command(flatten)]
     Import(import::Command),
     /// Cut a group of customers over from a running legacy system, or back
-    #[command(subcommand, after_help = "Example:\n  dujiang mainframe wave start emei")]
+    #[command(
+        subcommand,
+        after_help = "Example:\n  dujiang mainframe wave start emei"
+    )]
     Wave(wave::Command),
 }
 

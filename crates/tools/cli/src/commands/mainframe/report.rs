@@ -31,7 +31,12 @@ impl<W> FindingsFile<W> {
         let file = std::fs::create_dir_all(dir)
             .and_then(|()| File::create(&path))
             .map_err(Failure::file("write", &path))?;
-        Ok(Self { path, writer: wrap(file), first: Vec::new(), progress: Progress::new() })
+        Ok(Self {
+            path,
+            writer: wrap(file),
+            first: Vec::new(),
+            progress: Progress::new(),
+        })
     }
 
     fn failed(&self, error: impl std::fmt::Display) -> Error {
@@ -42,11 +47,13 @@ impl<W> FindingsFile<W> {
 impl Observer<Rejection> for FindingsFile<File> {
     fn found(&mut self, rejection: Rejection) -> Result<(), Error> {
         let line = format!("{}\n", serde_json::json!(rejection));
-        std::io::Write::write_all(&mut self.writer, line.as_bytes()).map_err(|error| self.failed(error))
+        std::io::Write::write_all(&mut self.writer, line.as_bytes())
+            .map_err(|error| self.failed(error))
     }
 
     fn progress(&mut self, kind: &str, records: u64) {
-        self.progress.update(format_args!("{kind}: {records} records"));
+        self.progress
+            .update(format_args!("{kind}: {records} records"));
     }
 }
 
@@ -64,7 +71,8 @@ impl Observer<Break> for FindingsFile<csv::Writer<File>> {
     }
 
     fn progress(&mut self, kind: &str, records: u64) {
-        self.progress.update(format_args!("{kind}: {records} records"));
+        self.progress
+            .update(format_args!("{kind}: {records} records"));
     }
 }
 
@@ -72,20 +80,45 @@ pub(super) fn print_load(report: &LoadReport, heading: &str) -> Result<(), Failu
     let mut table = Table::new(&["TYPE", "READ", heading, "REJECTED"]);
     for it in report {
         table.row(
-            [it.kind.clone(), it.read.to_string(), it.loaded.to_string(), (it.read - it.loaded).to_string()]
-                .map(Into::into),
+            [
+                it.kind.clone(),
+                it.read.to_string(),
+                it.loaded.to_string(),
+                (it.read - it.loaded).to_string(),
+            ]
+            .map(Into::into),
         );
     }
     table.print()?;
-    let mut reasons =
-        report.iter().flat_map(|it| it.rejected.iter().map(|(reason, count)| (count, &it.kind, reason)));
-    reasons.try_for_each(|(count, kind, reason)| output::line(format_args!("{count} × {kind}: {reason}")))
+    let mut reasons = report.iter().flat_map(|it| {
+        it.rejected
+            .iter()
+            .map(|(reason, count)| (count, &it.kind, reason))
+    });
+    reasons.try_for_each(|(count, kind, reason)| {
+        output::line(format_args!("{count} × {kind}: {reason}"))
+    })
 }
 
 pub(super) fn print_breaks(breaks: &[Break]) -> Result<(), Failure> {
-    let mut table = Table::new(&["TYPE", "KEY", "FIELD", "SOURCE", "TARGET", "DIFFERENCE", "EXPLANATION"]);
-    for Break { kind, key, field, source, target, difference, explanation } in
-        breaks.iter().take(BREAKS_SHOWN).cloned()
+    let mut table = Table::new(&[
+        "TYPE",
+        "KEY",
+        "FIELD",
+        "SOURCE",
+        "TARGET",
+        "DIFFERENCE",
+        "EXPLANATION",
+    ]);
+    for Break {
+        kind,
+        key,
+        field,
+        source,
+        target,
+        difference,
+        explanation,
+    } in breaks.iter().take(BREAKS_SHOWN).cloned()
     {
         let cells = [
             kind,
@@ -98,10 +131,17 @@ pub(super) fn print_breaks(breaks: &[Break]) -> Result<(), Failure> {
         ];
         table.row(cells.map(|text| text.replace(char::is_control, "?").into()));
     }
-    if breaks.is_empty() { Ok(()) } else { table.print() }
+    if breaks.is_empty() {
+        Ok(())
+    } else {
+        table.print()
+    }
 }
 
-pub(super) fn print_reconciliation(result: &Reconciliation, breaks: &[Break]) -> Result<(), Failure> {
+pub(super) fn print_reconciliation(
+    result: &Reconciliation,
+    breaks: &[Break],
+) -> Result<(), Failure> {
     for (kind, (read, found)) in &result.counts {
         output::line(format_args!(
             "{kind}: {read} read = {found} loaded + {} rejected or missing",
@@ -110,12 +150,28 @@ pub(super) fn print_reconciliation(result: &Reconciliation, breaks: &[Break]) ->
     }
     let mut table = Table::new(&["TYPE", "AMOUNT", "GROUP", "SOURCE", "TARGET", "DIFFERENCE"]);
     for it in result.totals.iter().cloned() {
-        table.row([it.kind, it.field, it.group, it.source, it.target, it.difference].map(Into::into));
+        table.row(
+            [
+                it.kind,
+                it.field,
+                it.group,
+                it.source,
+                it.target,
+                it.difference,
+            ]
+            .map(Into::into),
+        );
     }
     table.print()?;
-    result.residuals.iter().try_for_each(|(name, sum)| output::line(format_args!("{name}: {sum}")))?;
+    result
+        .residuals
+        .iter()
+        .try_for_each(|(name, sum)| output::line(format_args!("{name}: {sum}")))?;
     print_breaks(breaks)?;
-    output::line(format_args!("breaks: {} unexplained, {} explained", result.unexplained, result.explained))
+    output::line(format_args!(
+        "breaks: {} unexplained, {} explained",
+        result.unexplained, result.explained
+    ))
 }
 
 /// Has the platform sign a reconciliation with the digests of its files, and returns the path of the HTML page.
@@ -130,7 +186,10 @@ pub(super) async fn sign(
         let digest = std::fs::read(path)
             .map(|bytes| Digest::of(SignatureAlgorithm::default(), &bytes))
             .map_err(Failure::file("read", path))?;
-        Ok(format!("{} has the digest {digest}.", path.file_name().unwrap_or_default().display()))
+        Ok(format!(
+            "{} has the digest {digest}.",
+            path.file_name().unwrap_or_default().display()
+        ))
     };
     let now = Timestamp::now();
     let report = Report {
@@ -139,8 +198,15 @@ pub(super) async fn sign(
         platform: String::new(),
         kind: Kind::Reconciliation,
         subject,
-        outcome: if result.unexplained == 0 { Outcome::Succeeded } else { Outcome::Failed },
-        conclusion: format!("{} unexplained and {} explained breaks", result.unexplained, result.explained),
+        outcome: if result.unexplained == 0 {
+            Outcome::Succeeded
+        } else {
+            Outcome::Failed
+        },
+        conclusion: format!(
+            "{} unexplained and {} explained breaks",
+            result.unexplained, result.explained
+        ),
         started_at,
         ended_at: now,
         created_at: now,
@@ -156,5 +222,9 @@ pub(super) async fn sign(
         versions: BTreeMap::from([("dujiang".to_owned(), env!("CARGO_PKG_VERSION").to_owned())]),
         previous: None,
     };
-    dujiang_drill::export_report(dir, "reconciliation", &client.post("/v1/evidence", &report).await?)
+    dujiang_drill::export_report(
+        dir,
+        "reconciliation",
+        &client.post("/v1/evidence", &report).await?,
+    )
 }

@@ -70,7 +70,14 @@ pub(super) fn run(command: &Command, context: &Context) -> Result<(), Failure> {
     let client = context.client()?;
     let waves = client.resources::<WaveSpec>();
     match command {
-        Command::Plan { name, application, source, selector, mapping, output } => {
+        Command::Plan {
+            name,
+            application,
+            source,
+            selector,
+            mapping,
+            output,
+        } => {
             let mapping = Mapping::read(mapping).map_err(Failure::usage)?;
             let spec = WaveSpec {
                 application: application.clone(),
@@ -79,37 +86,56 @@ pub(super) fn run(command: &Command, context: &Context) -> Result<(), Failure> {
                 mapping,
             };
             let document = json!({"apiVersion": API_VERSION, "kind": WaveSpec::KIND, "metadata": {"name": name}, "spec": spec});
-            let stored: Value = context
-                .call(client.request(Method::PUT, &format!("/v1/waves/{name}")).body(&document).json())?;
+            let stored: Value = context.call(
+                client
+                    .request(Method::PUT, &format!("/v1/waves/{name}"))
+                    .body(&document)
+                    .json(),
+            )?;
             if *output == Format::Json {
                 output::json(&stored)
             } else {
                 output::line(format_args!("wave/{name} planned"))
             }
         }
-        Command::Start(Request { name, options }) | Command::FallBack(Request { name, options }) => {
+        Command::Start(Request { name, options })
+        | Command::FallBack(Request { name, options }) => {
             let metadata = context.call(waves.get(name))?.metadata;
             let (wave, uid, generation) = (name.clone(), metadata.uid, metadata.generation);
             let spec = match command {
-                Command::Start(_) => OperationSpec::new(&MigrateWave { wave, uid, generation }),
-                _ => OperationSpec::new(&FallBack { wave, uid, generation }),
+                Command::Start(_) => OperationSpec::new(&MigrateWave {
+                    wave,
+                    uid,
+                    generation,
+                }),
+                _ => OperationSpec::new(&FallBack {
+                    wave,
+                    uid,
+                    generation,
+                }),
             };
             operations::start(&spec, options, context)
         }
         Command::Status { name, output } => {
             let (status, mut operation) = (context.call(waves.get(name))?.status, None);
             if !status.operation.is_empty() {
-                operation = context
-                    .call(client.get_opt::<Operation>(&format!("/v1/operations/{}", status.operation)))?;
+                operation = context.call(
+                    client.get_opt::<Operation>(&format!("/v1/operations/{}", status.operation)),
+                )?;
             }
-            let result = operation
-                .as_ref()
-                .and_then(|it| serde_json::from_value::<WaveProgress>(it.status.result.clone()?).ok());
+            let result = operation.as_ref().and_then(|it| {
+                serde_json::from_value::<WaveProgress>(it.status.result.clone()?).ok()
+            });
             if *output == Format::Json {
                 return output::json(&json!({"status": status, "progress": result}));
             }
-            output::line(format_args!("{name} is {}", json!(status.phase).as_str().unwrap_or_default()))?;
-            let (Some(operation), result) = (operation, result.unwrap_or_default()) else { return Ok(()) };
+            output::line(format_args!(
+                "{name} is {}",
+                json!(status.phase).as_str().unwrap_or_default()
+            ))?;
+            let (Some(operation), result) = (operation, result.unwrap_or_default()) else {
+                return Ok(());
+            };
             let step = operation
                 .status
                 .step

@@ -36,7 +36,13 @@ enum Format {
     Csv,
 }
 
-pub(super) fn run(Args { unit, output: format }: &Args, context: &Context) -> Result<(), Failure> {
+pub(super) fn run(
+    Args {
+        unit,
+        output: format,
+    }: &Args,
+    context: &Context,
+) -> Result<(), Failure> {
     let client = context.client()?;
     let report = context.block_on(async {
         let environment = Environment::fetch_for(&client, context.data(), unit).await?;
@@ -51,16 +57,22 @@ pub(super) fn run(Args { unit, output: format }: &Args, context: &Context) -> Re
     }
     match format {
         Format::Json => output::json(&report),
-        Format::Csv => {
-            output::bytes(&report.to_csv().map_err(|e| Failure::because("cannot encode CSV", &e))?)
-        }
+        Format::Csv => output::bytes(
+            &report
+                .to_csv()
+                .map_err(|e| Failure::because("cannot encode CSV", &e))?,
+        ),
         Format::Table if report.lost.is_empty() && report.unknown.is_empty() => {
             output::line(format_args!("no data loss in {unit}"))
         }
         Format::Table if report.lost.is_empty() => Ok(()),
         Format::Table => {
             let mut rows = report.rows();
-            let headings: Vec<_> = rows.remove(0).iter().map(|name| name.to_uppercase()).collect();
+            let headings: Vec<_> = rows
+                .remove(0)
+                .iter()
+                .map(|name| name.to_uppercase())
+                .collect();
             let mut table = Table::new(&headings.iter().map(String::as_str).collect::<Vec<_>>());
             for row in rows {
                 table.row(row.into_iter().map(Into::into));

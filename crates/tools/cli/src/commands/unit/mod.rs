@@ -53,7 +53,9 @@ enum Command {
     /// For a unit that has lost too many replicas for a safe election. Commits that exist only on those replicas are
     /// LOST; `dujiang unit losses` lists them once the replicas return. Rejected while the primary reports or automatic
     /// failover is possible. A last remaining replica also needs `dujiang unit suspend-sync`.
-    #[command(after_help = "Example:\n  dujiang unit force-promote unit-1 --dc guiyang-1 --request")]
+    #[command(
+        after_help = "Example:\n  dujiang unit force-promote unit-1 --dc guiyang-1 --request"
+    )]
     ForcePromote {
         /// The data center whose replica is promoted
         #[arg(long)]
@@ -91,7 +93,12 @@ struct Request {
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let (spec, target) = match &args.command {
         Command::Losses(args) => return losses::run(args, context),
-        Command::Split { into, slots, home, target } => {
+        Command::Split {
+            into,
+            slots,
+            home,
+            target,
+        } => {
             let params = SplitUnit {
                 database: target.unit.clone(),
                 into: into.clone(),
@@ -100,15 +107,28 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             };
             (OperationSpec::new(&params), target)
         }
-        Command::AllowFailover(target) => {
-            (OperationSpec::new(&AllowFailover { unit: target.unit.clone() }), target)
-        }
-        Command::ForcePromote { dc, request: Request { target, .. } } => {
-            (OperationSpec::new(&ForcePromote { unit: target.unit.clone(), to: dc.clone() }), target)
-        }
-        Command::SuspendSync(Request { target, .. }) => {
-            (OperationSpec::new(&SuspendSync { unit: target.unit.clone() }), target)
-        }
+        Command::AllowFailover(target) => (
+            OperationSpec::new(&AllowFailover {
+                unit: target.unit.clone(),
+            }),
+            target,
+        ),
+        Command::ForcePromote {
+            dc,
+            request: Request { target, .. },
+        } => (
+            OperationSpec::new(&ForcePromote {
+                unit: target.unit.clone(),
+                to: dc.clone(),
+            }),
+            target,
+        ),
+        Command::SuspendSync(Request { target, .. }) => (
+            OperationSpec::new(&SuspendSync {
+                unit: target.unit.clone(),
+            }),
+            target,
+        ),
     };
     operations::start(&spec, &target.options, context)
 }

@@ -10,7 +10,9 @@ use std::time::Instant;
 
 use dujiang_devcluster::data_dir::{DataDir, MANIFEST_FILE, SUPERVISOR_LOG};
 use dujiang_devcluster::manifest::Manifest;
-use dujiang_devcluster::supervisor::{Options, Reporter as _, STOPPING, Supervisor, first_user, readiness};
+use dujiang_devcluster::supervisor::{
+    Options, Reporter as _, STOPPING, Supervisor, first_user, readiness,
+};
 use dujiang_devcluster::{Failure, RunState, VERSION};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -63,7 +65,11 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     if let Some(file) = &args.secret {
         DataDir::import_secret(context.data(), file)?;
     }
-    let options = Options { manifest: args.manifest.clone(), data: context.data().to_owned(), ha: args.ha };
+    let options = Options {
+        manifest: args.manifest.clone(),
+        data: context.data().to_owned(),
+        ha: args.ha,
+    };
     if args.supervise {
         // Leave the terminal's session. This fails only for a process group leader, which a new child is not.
         let _ = nix::unistd::setsid();
@@ -81,17 +87,26 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     if !started? {
         show_running(args, context)?;
     } else if !args.detach && args.output == Format::Table {
-        output::line(format_args!("platform stopped; its data remains in {}", options.data.display()))?;
+        output::line(format_args!(
+            "platform stopped; its data remains in {}",
+            options.data.display()
+        ))?;
     }
     Ok(())
 }
 
 /// Runs the platform until a signal arrives. Returns false if another supervisor is running it.
-async fn supervise(options: &Options, projects: &[PathBuf], output: &Output) -> Result<bool, Failure> {
+async fn supervise(
+    options: &Options,
+    projects: &[PathBuf],
+    output: &Output,
+) -> Result<bool, Failure> {
     let (started, shutdown) = (Instant::now(), shutdown_signal()?);
     let mut hangup =
         signal(SignalKind::hangup()).map_err(|e| Failure::because("cannot handle SIGHUP", &e))?;
-    let Some(supervisor) = Supervisor::new(options).await? else { return Ok(false) };
+    let Some(supervisor) = Supervisor::new(options).await? else {
+        return Ok(false);
+    };
     let result = tokio::select! {
         Err(failure) = Box::pin(serve(&supervisor, projects, started, output)) => {
             tracing::error!(%failure, "startup failed");
@@ -112,21 +127,29 @@ async fn serve(
 ) -> Result<Infallible, Failure> {
     let manifest = supervisor.start(output).await?;
     let report = async {
-        output.send(&match supervisor.wait_until_serving(&manifest, output).await {
-            Ok(()) => {
-                let summary = summarize(supervisor, &manifest, started).await;
-                for project in projects {
-                    output.send(&Message::Note(
-                        match super::app::install(&supervisor.client, project).await {
-                            Ok(urls) => format!("{} is starting at {}", project.display(), urls.join(" ")),
-                            Err(failure) => format!("cannot deploy {}: {failure}", project.display()),
-                        },
-                    ));
+        output.send(
+            &match supervisor.wait_until_serving(&manifest, output).await {
+                Ok(()) => {
+                    let summary = summarize(supervisor, &manifest, started).await;
+                    for project in projects {
+                        output.send(&Message::Note(
+                            match super::app::install(&supervisor.client, project).await {
+                                Ok(urls) => format!(
+                                    "{} is starting at {}",
+                                    project.display(),
+                                    urls.join(" ")
+                                ),
+                                Err(failure) => {
+                                    format!("cannot deploy {}: {failure}", project.display())
+                                }
+                            },
+                        ));
+                    }
+                    Message::Ready(Box::new(summary))
                 }
-                Message::Ready(Box::new(summary))
-            }
-            Err(reason) => Message::NotReady(reason),
-        });
+                Err(reason) => Message::NotReady(reason),
+            },
+        );
         output.show_status(&supervisor.client).await
     };
     tokio::select! {
@@ -146,10 +169,12 @@ async fn summarize(
     let serving_ms = elapsed_ms();
     tracing::info!(serving_ms, "the platform is ready");
     let smoke_test = dujiang_drill::smoke_test(&manifest.applications, data.path()).await;
-    let smoke_test = smoke_test.inspect_err(|error| tracing::error!(%error, "the smoke test failed"));
+    let smoke_test =
+        smoke_test.inspect_err(|error| tracing::error!(%error, "the smoke test failed"));
     let smoke_test_ms = elapsed_ms();
     let first_user = first_user::create(client, manifest.access.production).await;
-    let first_user = first_user.inspect_err(|error| tracing::error!(%error, "cannot create the first user"));
+    let first_user =
+        first_user.inspect_err(|error| tracing::error!(%error, "cannot create the first user"));
     Summary {
         platform: manifest.platform.to_string(),
         data_centers: manifest.data_centers.len(),
@@ -157,7 +182,11 @@ async fn summarize(
         control: client.endpoints().join(" "),
         console: manifest.console_urls(),
         first_user: first_user.ok().flatten(),
-        gateways: manifest.gateway_urls().into_iter().map(|(host, url)| (host.to_string(), url)).collect(),
+        gateways: manifest
+            .gateway_urls()
+            .into_iter()
+            .map(|(host, url)| (host.to_string(), url))
+            .collect(),
         data: data.path().to_owned(),
         serving_ms,
         smoke_test_error: smoke_test.as_ref().err().map(ToString::to_string),
@@ -170,23 +199,38 @@ async fn summarize(
 fn detach(options: &Options, projects: &[PathBuf], terminal: &Output) -> Result<bool, Failure> {
     let spawn = || {
         let mut command = Command::new(std::env::current_exe()?);
-        command.args(["up", "--supervise", "--data"]).arg(&options.data).args(options.ha.then_some("--ha"));
+        command
+            .args(["up", "--supervise", "--data"])
+            .arg(&options.data)
+            .args(options.ha.then_some("--ha"));
         if let Some(manifest) = &options.manifest {
             command.arg("-f").arg(std::path::absolute(manifest)?);
         }
         for project in projects {
             command.arg("--deploy").arg(std::path::absolute(project)?);
         }
-        command.current_dir("/").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()
+        command
+            .current_dir("/")
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .spawn()
     };
-    let pipe = spawn().map_err(|e| Failure::because("cannot start the supervisor", &e))?.stdout;
-    let lines = pipe.into_iter().flat_map(|pipe| BufReader::new(pipe).lines().map_while(Result::ok));
+    let pipe = spawn()
+        .map_err(|e| Failure::because("cannot start the supervisor", &e))?
+        .stdout;
+    let lines = pipe
+        .into_iter()
+        .flat_map(|pipe| BufReader::new(pipe).lines().map_while(Result::ok));
     for message in lines.filter_map(|line| serde_json::from_str(&line).ok()) {
         terminal.send(&message);
         match message {
             Message::Progress(_) | Message::Note(_) | Message::Exited(Ok(true)) => {}
             Message::Ready(summary) => {
-                return summary.smoke_test_error.map(Failure::failed).map_or(Ok(true), Err);
+                return summary
+                    .smoke_test_error
+                    .map(Failure::failed)
+                    .map_or(Ok(true), Err);
             }
             Message::NotReady(_) => {
                 return Err(Failure::silent(1).hint("see `dujiang status` and `dujiang logs`"));
@@ -194,24 +238,42 @@ fn detach(options: &Options, projects: &[PathBuf], terminal: &Output) -> Result<
             Message::Exited(result) => return result,
         }
     }
-    Err(Failure::failed("the supervisor exited during startup")
-        .hint(format!("see {}", options.data.join(SUPERVISOR_LOG).display())))
+    Err(
+        Failure::failed("the supervisor exited during startup").hint(format!(
+            "see {}",
+            options.data.join(SUPERVISOR_LOG).display()
+        )),
+    )
 }
 
 /// Waits for a platform that another `up` has started, and prints its status.
 fn show_running(args: &Args, context: &Context) -> Result<(), Failure> {
     let data = context.data().display();
-    let Some(RunState { platform, supervisor, version, control, .. }) = RunState::find(context.data())?
+    let Some(RunState {
+        platform,
+        supervisor,
+        version,
+        control,
+        ..
+    }) = RunState::find(context.data())?
     else {
-        return Err(Failure::failed(format!("the platform in {data} is starting or stopping"))
-            .hint("try again shortly"));
+        return Err(
+            Failure::failed(format!("the platform in {data} is starting or stopping"))
+                .hint("try again shortly"),
+        );
     };
     eprintln!("{platform} is already running in {data} (supervisor process {supervisor})");
     if version != VERSION {
-        eprintln!("it runs version {version}; to switch to {VERSION}, run `dujiang down` and `dujiang up`");
+        eprintln!(
+            "it runs version {version}; to switch to {VERSION}, run `dujiang down` and `dujiang up`"
+        );
     }
     let applied = std::fs::read(context.data().join(MANIFEST_FILE)).ok();
-    if let Some(file) = args.manifest.as_ref().filter(|file| std::fs::read(file).ok() != applied) {
+    if let Some(file) = args
+        .manifest
+        .as_ref()
+        .filter(|file| std::fs::read(file).ok() != applied)
+    {
         eprintln!(
             "it uses another manifest; to switch, run `dujiang down` and `dujiang up -f {}`",
             file.display()
@@ -220,8 +282,12 @@ fn show_running(args: &Args, context: &Context) -> Result<(), Failure> {
     let client = dujiang_client::Client::new(&control, &context.operator()?)?;
     let status = context.block_on(async {
         let progress = Progress::new();
-        let ready =
-            readiness::wait(&client, readiness::SERVING_TIMEOUT, |m| progress.update(m), readiness::starting);
+        let ready = readiness::wait(
+            &client,
+            readiness::SERVING_TIMEOUT,
+            |m| progress.update(m),
+            readiness::starting,
+        );
         ready.await.map_err(|reason| {
             Failure::failed(format!("the platform is not ready: {reason}"))
                 .hint("see `dujiang status` and `dujiang logs`")

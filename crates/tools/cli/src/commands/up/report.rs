@@ -70,14 +70,18 @@ impl Reporter for Output {
 impl Output {
     /// Ignores write errors: a closed output must not stop the platform.
     pub(super) fn send(&self, message: &Message) {
-        let Self::Terminal(progress, format) = self else { return drop(output::json_line(message)) };
+        let Self::Terminal(progress, format) = self else {
+            return drop(output::json_line(message));
+        };
         if let Message::Progress(text) = message {
             return progress.update(text);
         }
         progress.clear();
         match message {
             Message::Note(line) => drop(writeln!(io::stderr(), "{line}")),
-            Message::NotReady(reason) => self.note(&format!("not ready yet: {reason}; startup continues")),
+            Message::NotReady(reason) => {
+                self.note(&format!("not ready yet: {reason}; startup continues"))
+            }
             Message::Ready(summary) if *format == Format::Json => drop(output::json(summary)),
             Message::Ready(summary) => drop(output::line(summary.render(Paint::stdout()))),
             Message::Progress(_) | Message::Exited(_) => {}
@@ -90,7 +94,8 @@ impl Output {
             return std::future::pending().await;
         }
         let style = ProgressStyle::with_template("{msg}").expect("valid template");
-        let screen = ProgressBar::with_draw_target(None, ProgressDrawTarget::stdout()).with_style(style);
+        let screen =
+            ProgressBar::with_draw_target(None, ProgressDrawTarget::stdout()).with_style(style);
         let mut previous = Vec::new();
         loop {
             match client.get::<Status>("/v1/status").await {
@@ -100,9 +105,13 @@ impl Output {
                     screen.set_message(format!(" \n{tables}\nPress Ctrl-C to stop the platform."));
                 }
                 Ok(status) => {
-                    let units = status.units.iter().map(|(name, view)| (name, &view.unit.status));
-                    let lines = units
-                        .map(|(name, s)| format!("{name} {} in {} (epoch {})", s.phase, s.home, s.epoch));
+                    let units = status
+                        .units
+                        .iter()
+                        .map(|(name, view)| (name, &view.unit.status));
+                    let lines = units.map(|(name, s)| {
+                        format!("{name} {} in {} (epoch {})", s.phase, s.home, s.epoch)
+                    });
                     if std::mem::replace(&mut previous, lines.collect()) != previous {
                         let _ = previous.iter().try_for_each(output::line);
                     }
@@ -115,8 +124,11 @@ impl Output {
 
 impl Summary {
     fn render(&self, paint: Paint) -> String {
-        let (name, ready, time) =
-            (paint.bold(&self.platform), paint.green("is ready"), seconds(self.serving_ms));
+        let (name, ready, time) = (
+            paint.bold(&self.platform),
+            paint.green("is ready"),
+            seconds(self.serving_ms),
+        );
         let mut lines = vec![format!(
             "{name} {ready}: {} data centers, {} units ({time})",
             self.data_centers, self.units
@@ -125,23 +137,44 @@ impl Summary {
         if !self.console.is_empty() {
             add("console", &paint.cyan(self.console.join(" ")));
         }
-        if let Some(FirstUser { name, one_time_password }) = &self.first_user {
+        if let Some(FirstUser {
+            name,
+            one_time_password,
+        }) = &self.first_user
+        {
             add(
                 "sign in",
-                &format!("{name}, one-time password {} (shown only once)", paint.bold(one_time_password)),
+                &format!(
+                    "{name}, one-time password {} (shown only once)",
+                    paint.bold(one_time_password)
+                ),
             );
         } else if !self.console.is_empty() {
             add("sign in", PASSWORD_HINT);
         }
         for (index, (dc, url)) in self.gateways.iter().enumerate() {
-            add(if index == 0 { "gateways" } else { "" }, &format!("{}  {dc}", paint.cyan(url)));
+            add(
+                if index == 0 { "gateways" } else { "" },
+                &format!("{}  {dc}", paint.cyan(url)),
+            );
         }
-        add("API", &format!("{}  (/openapi.json)", paint.cyan(&self.control)));
+        add(
+            "API",
+            &format!("{}  (/openapi.json)", paint.cyan(&self.control)),
+        );
         add("data", &self.data.to_string_lossy());
         add("logs", "dujiang logs -f");
         // A smoke test returns a summary line, optionally followed by an example command.
-        let success = self.smoke_test.as_ref().map(|text| text.trim_end().replacen('\n', "\n\nTry it:\n", 1));
-        if let Some(result) = self.smoke_test_error.as_ref().map(|error| paint.red(error)).or(success) {
+        let success = self
+            .smoke_test
+            .as_ref()
+            .map(|text| text.trim_end().replacen('\n', "\n\nTry it:\n", 1));
+        if let Some(result) = self
+            .smoke_test_error
+            .as_ref()
+            .map(|error| paint.red(error))
+            .or(success)
+        {
             add("smoke test", result.trim_end());
         }
         lines.join("\n")

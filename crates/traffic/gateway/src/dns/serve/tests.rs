@@ -25,7 +25,10 @@ fn host(name: &str) -> HostId {
 /// Health check client with the local gateway's certificate.
 fn client(authority: &TestCa) -> reqwest::Client {
     let own = authority.in_dc(&dc("here"), Role::Gateway);
-    dujiang_pki::http_client(&own, AllowedPeers::roles(&[Role::Gateway])).unwrap().build().unwrap()
+    dujiang_pki::http_client(&own, AllowedPeers::roles(&[Role::Gateway]))
+        .unwrap()
+        .build()
+        .unwrap()
 }
 
 /// A zone with a local data center and a remote one that is probed at `health`.
@@ -69,13 +72,22 @@ async fn by_udp(port: u16, bytes: &[u8]) -> Option<Message> {
     socket.connect((Ipv4Addr::LOCALHOST, port)).await.unwrap();
     socket.send(bytes).await.ok()?;
     let mut buffer = vec![0; 4_096];
-    let received = timeout(Duration::from_millis(300), socket.recv(&mut buffer)).await.ok()?.ok()?;
+    let received = timeout(Duration::from_millis(300), socket.recv(&mut buffer))
+        .await
+        .ok()?
+        .ok()?;
     Message::from_vec(&buffer[..received]).ok()
 }
 
 async fn by_tcp(stream: &mut TcpStream, bytes: &[u8]) -> Message {
     stream
-        .write_all(&[&u16::try_from(bytes.len()).unwrap().to_be_bytes()[..], bytes].concat())
+        .write_all(
+            &[
+                &u16::try_from(bytes.len()).unwrap().to_be_bytes()[..],
+                bytes,
+            ]
+            .concat(),
+        )
         .await
         .unwrap();
     let mut buffer = vec![0; usize::from(stream.read_u16().await.unwrap())];
@@ -84,7 +96,11 @@ async fn by_tcp(stream: &mut TcpStream, bytes: &[u8]) -> Message {
 }
 
 fn records_of(message: &Message) -> Vec<String> {
-    message.answers.iter().map(|record| record.data.to_string()).collect()
+    message
+        .answers
+        .iter()
+        .map(|record| record.data.to_string())
+        .collect()
 }
 
 /// Queries until the expected records are returned.
@@ -98,7 +114,9 @@ async fn wait_for(port: u16, expected: &[&str]) {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(DEADLINE, request).await.unwrap_or_else(|_| panic!("timed out waiting for {expected:?}"));
+    timeout(DEADLINE, request)
+        .await
+        .unwrap_or_else(|_| panic!("timed out waiting for {expected:?}"));
 }
 
 #[tokio::test]
@@ -108,14 +126,21 @@ async fn serves_udp_and_tcp_and_tracks_health() {
     let health = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let address = health.local_addr().unwrap();
     let authority = TestCa::default();
-    let acceptor = Acceptor::new(&authority.in_dc(&dc("there"), Role::Gateway), AllowedPeers::any()).unwrap();
+    let acceptor = Acceptor::new(
+        &authority.in_dc(&dc("there"), Role::Gateway),
+        AllowedPeers::any(),
+    )
+    .unwrap();
     let gateway = tokio::spawn(async move {
         while let Ok((stream, _)) = health.accept().await {
-            let Ok((mut stream, _)) = acceptor.accept(stream).await else { continue };
+            let Ok((mut stream, _)) = acceptor.accept(stream).await else {
+                continue;
+            };
             let mut request = [0; 1024];
             let _ = stream.read(&mut request).await;
-            let _ =
-                stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n").await;
+            let _ = stream
+                .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n")
+                .await;
         }
     });
     let (dns_table_tx, dns_table_rx) = watch::channel(None);
@@ -127,18 +152,31 @@ async fn serves_udp_and_tcp_and_tracks_health() {
         client,
     };
     let server = tokio::spawn(run(server));
-    assert!(by_udp(port, &question("www.shop.example.")).await.is_none(), "DNS is not configured yet");
+    assert!(
+        by_udp(port, &question("www.shop.example.")).await.is_none(),
+        "DNS is not configured yet"
+    );
     dns_table_tx.send_replace(Some(Arc::new(dns_table(port, address))));
     wait_for(port, &["10.0.0.2"]).await;
 
-    let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.unwrap();
+    let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))
+        .await
+        .unwrap();
     for (name, code, records) in [
-        ("www.shop.example.", ResponseCode::NoError, vec!["10.0.0.2".to_owned()]),
+        (
+            "www.shop.example.",
+            ResponseCode::NoError,
+            vec!["10.0.0.2".to_owned()],
+        ),
         ("nothing.shop.example.", ResponseCode::NXDomain, vec![]),
         ("example.org.", ResponseCode::Refused, vec![]),
     ] {
         let response = by_tcp(&mut stream, &question(name)).await;
-        assert_eq!((response.metadata.response_code, records_of(&response)), (code, records), "{name}");
+        assert_eq!(
+            (response.metadata.response_code, records_of(&response)),
+            (code, records),
+            "{name}"
+        );
     }
     // Invalid input affects only its own connection.
     assert!(by_udp(port, b"garbage").await.is_none());
@@ -149,7 +187,10 @@ async fn serves_udp_and_tcp_and_tracks_health() {
             }
         }
     };
-    assert_eq!(timeout(DEADLINE, malformed).await.unwrap(), ResponseCode::FormErr);
+    assert_eq!(
+        timeout(DEADLINE, malformed).await.unwrap(),
+        ResponseCode::FormErr
+    );
     stream.write_all(&[0xff, 0xff, 1, 2, 3]).await.unwrap();
     wait_for(port, &["10.0.0.2"]).await;
 
@@ -174,7 +215,9 @@ async fn serves_udp_and_tcp_and_tracks_health() {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(DEADLINE, lost).await.expect("the unreachable data center is excluded");
+    timeout(DEADLINE, lost)
+        .await
+        .expect("the unreachable data center is excluded");
     drop(dns_table_tx);
     timeout(DEADLINE, server).await.unwrap().unwrap();
 }
@@ -201,7 +244,9 @@ async fn truncates_over_rate_limit() {
                 socket.send(&question("www.shop.example.")).await.unwrap();
             }
             let mut buffer = vec![0; 4_096];
-            while let Ok(Ok(length)) = timeout(Duration::from_millis(50), socket.recv(&mut buffer)).await {
+            while let Ok(Ok(length)) =
+                timeout(Duration::from_millis(50), socket.recv(&mut buffer)).await
+            {
                 let message = Message::from_vec(&buffer[..length]).unwrap();
                 if message.metadata.truncation {
                     assert!(message.answers.is_empty());
@@ -210,7 +255,14 @@ async fn truncates_over_rate_limit() {
             }
         }
     };
-    timeout(DEADLINE, flood).await.expect("a truncated response");
-    let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.unwrap();
-    assert_eq!(records_of(&by_tcp(&mut stream, &question("www.shop.example.")).await), ["10.0.0.2"]);
+    timeout(DEADLINE, flood)
+        .await
+        .expect("a truncated response");
+    let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))
+        .await
+        .unwrap();
+    assert_eq!(
+        records_of(&by_tcp(&mut stream, &question("www.shop.example.")).await),
+        ["10.0.0.2"]
+    );
 }

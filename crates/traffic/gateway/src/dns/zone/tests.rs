@@ -42,7 +42,10 @@ fn dns_table() -> DnsTable {
             weights: BTreeMap::new(),
             regions: BTreeMap::from([
                 (RegionId::new("north").unwrap(), ranges(&["192.0.2.0/24"])),
-                (RegionId::new("south").unwrap(), ranges(&["198.51.100.0/24"])),
+                (
+                    RegionId::new("south").unwrap(),
+                    ranges(&["198.51.100.0/24"]),
+                ),
             ]),
             resolvers: ranges(&["203.0.113.53/32"]),
         },
@@ -70,15 +73,25 @@ fn question(name: &str, kind: RecordType) -> Message {
 }
 
 fn resolve(message: &Message) -> Message {
-    resolve_from("192.0.2.1", &message.to_vec().unwrap()).unwrap().0
+    resolve_from("192.0.2.1", &message.to_vec().unwrap())
+        .unwrap()
+        .0
 }
 
 fn summary(message: &Message) -> String {
     let records = |records: &[Record]| {
-        records.iter().map(|r| format!("{} {}", r.record_type(), r.data)).collect::<Vec<_>>().join(", ")
+        records
+            .iter()
+            .map(|r| format!("{} {}", r.record_type(), r.data))
+            .collect::<Vec<_>>()
+            .join(", ")
     };
     let code = message.metadata.response_code;
-    format!("{code:?} [{}] [{}]", records(&message.answers), records(&message.authorities))
+    format!(
+        "{code:?} [{}] [{}]",
+        records(&message.answers),
+        records(&message.authorities)
+    )
 }
 
 #[test]
@@ -108,9 +121,16 @@ fn resolves_zone_names() {
         let response = resolve(&question(name, *kind));
         assert_eq!(summary(&response), *expected, "{name} {kind}");
         assert_eq!(response.metadata.id, 77);
-        assert_eq!(response.metadata.authoritative, !expected.starts_with("Refused"), "{name} {kind}");
+        assert_eq!(
+            response.metadata.authoritative,
+            !expected.starts_with("Refused"),
+            "{name} {kind}"
+        );
         assert!(!response.metadata.recursion_available);
-        assert_eq!(response.queries[0].name().to_string(), Name::from_str(name).unwrap().to_string());
+        assert_eq!(
+            response.queries[0].name().to_string(),
+            Name::from_str(name).unwrap().to_string()
+        );
     }
     let mut chaos = question("www.shop.example.", RecordType::A);
     chaos.queries[0].set_query_class(DNSClass::CH);
@@ -126,16 +146,26 @@ fn ignores_non_queries_and_rejects_malformed() {
     }
     for length in HEADER_BYTES..bytes.len() {
         let (response, _) = resolve_from("192.0.2.1", &bytes[..length]).unwrap();
-        assert_eq!(response.metadata.response_code, ResponseCode::FormErr, "cut off at {length}");
+        assert_eq!(
+            response.metadata.response_code,
+            ResponseCode::FormErr,
+            "cut off at {length}"
+        );
     }
     let mut reply = good.clone();
     reply.metadata.message_type = MessageType::Response;
     assert!(resolve_from("192.0.2.1", &reply.to_vec().unwrap()).is_none());
     let mut update = good.clone();
     update.metadata.op_code = OpCode::Update;
-    assert_ne!(resolve(&update).metadata.response_code, ResponseCode::NoError);
+    assert_ne!(
+        resolve(&update).metadata.response_code,
+        ResponseCode::NoError
+    );
     let mut two = good;
-    two.add_query(Query::query(Name::from_str("shop.example.").unwrap(), RecordType::NS));
+    two.add_query(Query::query(
+        Name::from_str("shop.example.").unwrap(),
+        RecordType::NS,
+    ));
     assert_eq!(resolve(&two).metadata.response_code, ResponseCode::FormErr);
 }
 
@@ -152,13 +182,20 @@ fn with_edns(version: u8, options: Vec<EdnsOption>) -> Message {
 
 #[test]
 fn supports_edns_and_nsid() {
-    assert!(resolve(&question("www.shop.example.", RecordType::A)).edns.is_none(), "EDNS only on request");
+    assert!(
+        resolve(&question("www.shop.example.", RecordType::A))
+            .edns
+            .is_none(),
+        "EDNS only on request"
+    );
     let nsid = EdnsOption::NSID(NSIDPayload::new(Vec::new()).unwrap());
     let bytes = with_edns(0, vec![nsid]).to_vec().unwrap();
     let (response, bytes_max) = resolve_from("192.0.2.1", &bytes).unwrap();
     assert_eq!(bytes_max, UDP_BYTES_MAX);
     let edns = response.edns.as_ref().unwrap();
-    let Some(EdnsOption::NSID(payload)) = edns.option(EdnsCode::NSID) else { panic!("{edns:?}") };
+    let Some(EdnsOption::NSID(payload)) = edns.option(EdnsCode::NSID) else {
+        panic!("{edns:?}")
+    };
     assert_eq!(payload.as_ref(), b"a");
     // The response survives an encoding round trip.
     let read = Message::from_vec(&response.to_vec().unwrap()).unwrap();

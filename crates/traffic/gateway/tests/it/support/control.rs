@@ -60,7 +60,11 @@ impl FakeControl {
         });
         let acceptor = Acceptor::new(identity, AllowedPeers::roles(&[Role::Gateway])).unwrap();
         let task = tokio::spawn(serve(listener, acceptor, state.clone()));
-        Self { address, state, task }
+        Self {
+            address,
+            state,
+            task,
+        }
     }
 
     pub(crate) fn address(&self) -> SocketAddr {
@@ -101,14 +105,19 @@ async fn serve(listener: TcpListener, acceptor: Acceptor, state: Arc<State>) {
                 return;
             };
             let service = service_fn(move |request| handle(request, state.clone()));
-            let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
+            let _ = http1::Builder::new()
+                .serve_connection(TokioIo::new(stream), service)
+                .await;
         });
     }
 }
 
 type ResponseBody = Either<Full<Bytes>, Stream>;
 
-async fn handle(request: Request<Incoming>, state: Arc<State>) -> Result<Response<ResponseBody>, Infallible> {
+async fn handle(
+    request: Request<Incoming>,
+    state: Arc<State>,
+) -> Result<Response<ResponseBody>, Infallible> {
     let path = request.uri().path().to_owned();
     if path.starts_with("/v1/routing/watch") {
         let (events, stream) = mpsc::channel(1);
@@ -116,7 +125,12 @@ async fn handle(request: Request<Incoming>, state: Arc<State>) -> Result<Respons
         tokio::spawn(async move {
             loop {
                 let json = serde_json::to_string(&*table.borrow_and_update()).unwrap();
-                if events.send(Bytes::from(format!(": hi\n\nevent: table\ndata: {json}\n\n"))).await.is_err()
+                if events
+                    .send(Bytes::from(format!(
+                        ": hi\n\nevent: table\ndata: {json}\n\n"
+                    )))
+                    .await
+                    .is_err()
                 {
                     break;
                 }
@@ -148,6 +162,8 @@ impl Body for Stream {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        self.0.poll_recv(cx).map(|bytes| bytes.map(|bytes| Ok(Frame::data(bytes))))
+        self.0
+            .poll_recv(cx)
+            .map(|bytes| bytes.map(|bytes| Ok(Frame::data(bytes))))
     }
 }

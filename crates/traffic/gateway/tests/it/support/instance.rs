@@ -82,7 +82,10 @@ impl Instance {
 
     /// Starts the instance with the given certificate.
     pub(crate) async fn start_as(identity: &Identity) -> Self {
-        Self::launch("127.0.0.1:0".parse().unwrap(), identity, |_, _| Action::Ok("ok")).await
+        Self::launch("127.0.0.1:0".parse().unwrap(), identity, |_, _| {
+            Action::Ok("ok")
+        })
+        .await
     }
 
     /// Poses as the gateway of data center `b`.
@@ -117,7 +120,11 @@ impl Instance {
         });
         let address = listener.local_addr().unwrap();
         let task = tokio::spawn(serve(listener, acceptor, state.clone()));
-        Self { address, state, task }
+        Self {
+            address,
+            state,
+            task,
+        }
     }
 
     /// Responds to every request with 200 `ok`.
@@ -178,9 +185,14 @@ async fn connection(mut stream: TlsStream<TcpStream>, state: Arc<State>) {
             return;
         };
         if head.starts_with("GET /readyz ") {
-            let status = if state.ready.load(Ordering::Relaxed) { "200 OK" } else { "503 No" };
-            let _ =
-                stream.write_all(format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\n\r\n").as_bytes()).await;
+            let status = if state.ready.load(Ordering::Relaxed) {
+                "200 OK"
+            } else {
+                "503 No"
+            };
+            let _ = stream
+                .write_all(format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\n\r\n").as_bytes())
+                .await;
             continue;
         }
         if std::mem::take(&mut first) {
@@ -203,9 +215,15 @@ async fn connection(mut stream: TlsStream<TcpStream>, state: Arc<State>) {
             }
             Action::Problem(code) => {
                 let problem = serde_json::to_string(&dujiang_api::Problem::new(code, "")).unwrap();
-                let head =
-                    format!("HTTP/1.1 {} X\r\ncontent-type: application/problem+json\r\n", code.status());
-                (format!("{head}content-length: {}\r\n\r\n{problem}", problem.len()).into_bytes(), false)
+                let head = format!(
+                    "HTTP/1.1 {} X\r\ncontent-type: application/problem+json\r\n",
+                    code.status()
+                );
+                (
+                    format!("{head}content-length: {}\r\n\r\n{problem}", problem.len())
+                        .into_bytes(),
+                    false,
+                )
             }
         };
         if stream.write_all(&bytes).await.is_err() || stream.flush().await.is_err() || close {
@@ -216,11 +234,18 @@ async fn connection(mut stream: TlsStream<TcpStream>, state: Arc<State>) {
 }
 
 fn ok(body: &str) -> Vec<u8> {
-    format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len()).into_bytes()
+    format!(
+        "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}",
+        body.len()
+    )
+    .into_bytes()
 }
 
 /// Reads one request and asserts that its framing is unambiguous.
-async fn request(stream: &mut TlsStream<TcpStream>, rest: &mut Vec<u8>) -> Option<(String, Vec<u8>)> {
+async fn request(
+    stream: &mut TlsStream<TcpStream>,
+    rest: &mut Vec<u8>,
+) -> Option<(String, Vec<u8>)> {
     let end = loop {
         if let Some(at) = rest.windows(4).position(|w| w == b"\r\n\r\n") {
             break at + 4;
@@ -231,11 +256,15 @@ async fn request(stream: &mut TlsStream<TcpStream>, rest: &mut Vec<u8>) -> Optio
     let header = |name: &str| {
         head.lines().find_map(|line| {
             let (key, value) = line.split_once(':')?;
-            key.eq_ignore_ascii_case(name).then(|| value.trim().to_owned())
+            key.eq_ignore_ascii_case(name)
+                .then(|| value.trim().to_owned())
         })
     };
     let (length, coding) = (header("content-length"), header("transfer-encoding"));
-    assert!(length.is_none() || coding.is_none(), "two framings reached the instance: {head}");
+    assert!(
+        length.is_none() || coding.is_none(),
+        "two framings reached the instance: {head}"
+    );
     if coding.is_some() {
         let mut body = Vec::new();
         let mut at = end;
@@ -246,7 +275,8 @@ async fn request(stream: &mut TlsStream<TcpStream>, rest: &mut Vec<u8>) -> Optio
                 }
                 fill(stream, rest).await?;
             };
-            let size = usize::from_str_radix(std::str::from_utf8(&rest[at..line_end]).unwrap(), 16).unwrap();
+            let size = usize::from_str_radix(std::str::from_utf8(&rest[at..line_end]).unwrap(), 16)
+                .unwrap();
             let data_end = line_end + 2 + size;
             while rest.len() < data_end + 2 {
                 fill(stream, rest).await?;

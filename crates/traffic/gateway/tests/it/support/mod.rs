@@ -32,7 +32,10 @@ pub(crate) fn authority() -> &'static TestCa {
 /// Client for the admin port.
 pub(crate) fn admin_client() -> reqwest::Client {
     let operator = authority().identity("operator/zhang");
-    http_client(&operator, AllowedPeers::roles(&[Role::Gateway])).unwrap().build().unwrap()
+    http_client(&operator, AllowedPeers::roles(&[Role::Gateway]))
+        .unwrap()
+        .build()
+        .unwrap()
 }
 
 pub(crate) fn host(name: &str) -> HostId {
@@ -47,7 +50,10 @@ pub(crate) fn unit(name: &str) -> UnitId {
 pub(crate) fn table(version: u64, instances: &[SocketAddr]) -> RoutingTable {
     let header = |prefix: &str, name: &str| RouteRule {
         prefix: prefix.to_owned(),
-        key: KeySource::Header { name: name.to_owned(), form: KeyForm::Hash },
+        key: KeySource::Header {
+            name: name.to_owned(),
+            form: KeyForm::Hash,
+        },
         limits: None,
         aliases: false,
         deduplicates: true,
@@ -61,7 +67,13 @@ pub(crate) fn table(version: u64, instances: &[SocketAddr]) -> RoutingTable {
     };
     let routes = vec![
         segment("/customers/", KeyForm::Hash),
-        segment("/orders/", KeyForm::Numeric { length: 18, check_digit: Some(CheckDigit::Iso7064Mod11_10) }),
+        segment(
+            "/orders/",
+            KeyForm::Numeric {
+                length: 18,
+                check_digit: Some(CheckDigit::Iso7064Mod11_10),
+            },
+        ),
         RouteRule {
             prefix: "/open/".to_owned(),
             key: KeySource::None,
@@ -91,14 +103,21 @@ pub(crate) fn table(version: u64, instances: &[SocketAddr]) -> RoutingTable {
         backends: Vec::new(),
         applications: BTreeMap::from([(
             AppId::new("shop").unwrap(),
-            ApplicationRoute { routes, instances: here, ..ApplicationRoute::default() },
+            ApplicationRoute {
+                routes,
+                instances: here,
+                ..ApplicationRoute::default()
+            },
         )]),
     }
 }
 
 /// A customer of `unit-1` (`true`) or `unit-2`.
 pub(crate) fn customer(of_unit_1: bool) -> String {
-    (0..100).map(|n| format!("c{n}")).find(|key| (slot_of(key.as_bytes()).get() < 8192) == of_unit_1).unwrap()
+    (0..100)
+        .map(|n| format!("c{n}"))
+        .find(|key| (slot_of(key.as_bytes()).get() < 8192) == of_unit_1)
+        .unwrap()
 }
 
 /// Waits until the condition holds.
@@ -127,13 +146,21 @@ impl Fixture {
     pub(crate) async fn start_with(table: RoutingTable, change: impl FnOnce(&mut Options)) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let control = FakeControl::start(table.clone()).await;
-        let mut options =
-            Options::new(host("a"), authority().identity("dc/a/gateway"), dir.path().join("routing.json"));
+        let mut options = Options::new(
+            host("a"),
+            authority().identity("dc/a/gateway"),
+            dir.path().join("routing.json"),
+        );
         options.control = vec![control.url()];
         options.threads = 2;
         change(&mut options);
         let gateway = Gateway::start(options.clone()).unwrap();
-        let fixture = Self { gateway: Some(gateway), control, options, _dir: dir };
+        let fixture = Self {
+            gateway: Some(gateway),
+            control,
+            options,
+            _dir: dir,
+        };
         fixture.wait_for_version(table.version).await;
         fixture
     }
@@ -154,21 +181,30 @@ impl Fixture {
     }
 
     pub(crate) async fn wait_for_version(&self, version: Revision) {
-        wait_until("all threads follow the table", || self.gateway().table_version() == version).await;
+        wait_until("all threads follow the table", || {
+            self.gateway().table_version() == version
+        })
+        .await;
     }
 
     /// The metric's value, summed over its labels.
     pub(crate) async fn metric(&self, name: &str) -> f64 {
         let text = crate::support::admin_client()
-            .get(format!("https://{}/metrics", self.gateway().addresses().admin))
+            .get(format!(
+                "https://{}/metrics",
+                self.gateway().addresses().admin
+            ))
             .send()
             .await
             .unwrap();
         let text = text.text().await.unwrap();
-        let lines = text
-            .lines()
-            .filter(|line| line.strip_prefix(name).is_some_and(|rest| rest.starts_with(['{', ' '])));
-        lines.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum()
+        let lines = text.lines().filter(|line| {
+            line.strip_prefix(name)
+                .is_some_and(|rest| rest.starts_with(['{', ' ']))
+        });
+        lines
+            .map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap())
+            .sum()
     }
 
     pub(crate) async fn metric_reaches(&self, name: &str, value: f64) {
@@ -228,7 +264,10 @@ pub(crate) struct RawClient {
 
 impl RawClient {
     pub(crate) async fn connect(address: SocketAddr) -> Self {
-        Self { stream: Box::new(TcpStream::connect(address).await.unwrap()), rest: Vec::new() }
+        Self {
+            stream: Box::new(TcpStream::connect(address).await.unwrap()),
+            rest: Vec::new(),
+        }
     }
 
     /// Connects as the gateway of data center `b`.
@@ -238,11 +277,17 @@ impl RawClient {
 
     /// Connects with a certificate for `subject`.
     pub(crate) async fn connect_mesh_as(subject: &str, address: SocketAddr) -> Self {
-        let connector =
-            Connector::new(&authority().identity(subject), AllowedPeers::roles(&[Role::Gateway])).unwrap();
+        let connector = Connector::new(
+            &authority().identity(subject),
+            AllowedPeers::roles(&[Role::Gateway]),
+        )
+        .unwrap();
         let stream = TcpStream::connect(address).await.unwrap();
         let stream = connector.connect(address.ip(), stream).await.unwrap();
-        Self { stream: Box::new(stream), rest: Vec::new() }
+        Self {
+            stream: Box::new(stream),
+            rest: Vec::new(),
+        }
     }
 
     /// Sends bytes, ignoring write errors.
@@ -254,12 +299,16 @@ impl RawClient {
     /// Sends a request and reads the response.
     pub(crate) async fn request(&mut self, request: &str) -> RawResponse {
         self.send(request).await;
-        self.response(request.starts_with("HEAD")).await.expect("a response")
+        self.response(request.starts_with("HEAD"))
+            .await
+            .expect("a response")
     }
 
     /// Reads one response. Returns `None` if it is truncated.
     pub(crate) async fn response(&mut self, head_only: bool) -> Option<RawResponse> {
-        tokio::time::timeout(TIMEOUT, self.read_response(head_only)).await.expect("a response or EOF")
+        tokio::time::timeout(TIMEOUT, self.read_response(head_only))
+            .await
+            .expect("a response or EOF")
     }
 
     async fn read_response(&mut self, head_only: bool) -> Option<RawResponse> {
@@ -271,7 +320,11 @@ impl RawClient {
         };
         let head = String::from_utf8(self.rest.drain(..end).collect()).unwrap();
         let status = head[9..12].parse().unwrap();
-        let mut response = RawResponse { status, head, body: Vec::new() };
+        let mut response = RawResponse {
+            status,
+            head,
+            body: Vec::new(),
+        };
         if head_only || status == 204 || status == 304 || status < 200 {
             return Some(response);
         }
@@ -286,7 +339,11 @@ impl RawClient {
                 }
             }
         }
-        let length = response.header("content-length").expect("a length").parse().unwrap();
+        let length = response
+            .header("content-length")
+            .expect("a length")
+            .parse()
+            .unwrap();
         response.body = self.take(length).await?;
         Some(response)
     }
@@ -322,7 +379,10 @@ impl RawClient {
     /// Whether the peer closes the connection without sending more data.
     pub(crate) async fn is_closed(&mut self) -> bool {
         assert_eq!(self.rest, b"");
-        tokio::time::timeout(TIMEOUT, self.fill()).await.expect("the connection to end").is_none()
+        tokio::time::timeout(TIMEOUT, self.fill())
+            .await
+            .expect("the connection to end")
+            .is_none()
     }
 }
 
@@ -333,7 +393,9 @@ pub(crate) fn get(path: &str, customer: &str) -> String {
 
 /// A POST for a customer.
 pub(crate) fn post(path: &str, customer: &str, key: Option<&str>, body: &str) -> String {
-    let key = key.map(|key| format!("idempotency-key: {key}\r\n")).unwrap_or_default();
+    let key = key
+        .map(|key| format!("idempotency-key: {key}\r\n"))
+        .unwrap_or_default();
     let length = body.len();
     format!(
         "POST {path} HTTP/1.1\r\nhost: shop\r\nx-customer: {customer}\r\n{key}content-length: {length}\r\n\r\n{body}"

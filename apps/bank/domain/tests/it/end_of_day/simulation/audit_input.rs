@@ -2,9 +2,9 @@
 
 use dujiang_bank_auditor::Currency;
 use dujiang_bank_auditor::input::{
-    Account, AuditInput, BookingEntity, Closing, DayCount, Deposit, DepositTerms, Entry, Exchanges, Fixing,
-    FloatingTerms, Holidays, Loan, Method, PostedRate, Product, RateRef, Remainder, ReportedBalance,
-    ReportedLine, Risk, RollConvention, Term, Tier, TimeDeposit,
+    Account, AuditInput, BookingEntity, Closing, DayCount, Deposit, DepositTerms, Entry, Exchanges,
+    Fixing, FloatingTerms, Holidays, Loan, Method, PostedRate, Product, RateRef, Remainder,
+    ReportedBalance, ReportedLine, Risk, RollConvention, Term, Tier, TimeDeposit,
 };
 use dujiang_bank_domain::end_of_day::time_deposits::Holding;
 use dujiang_bank_domain::rules::calendar::{BusinessDayConvention, BusinessDays};
@@ -23,17 +23,26 @@ pub(crate) fn build(world: &World) -> AuditInput {
     for deposit in world.deposits.values() {
         accounts.push(account(world, deposit));
         let balance_minor = world.balance_now(&deposit.account_ref);
-        balances.push(ReportedBalance { account: deposit.account_ref.account.to_string(), balance_minor });
+        balances.push(ReportedBalance {
+            account: deposit.account_ref.account.to_string(),
+            balance_minor,
+        });
     }
     for time in world.time.values() {
         accounts.push(time_deposit_account(world, time));
         let balance_minor = world.balance_now(&time.account_ref);
-        balances.push(ReportedBalance { account: time.account_ref.account.to_string(), balance_minor });
+        balances.push(ReportedBalance {
+            account: time.account_ref.account.to_string(),
+            balance_minor,
+        });
     }
     for loan in world.loans.values() {
         accounts.push(loan_account(world, loan));
         let balance_minor = world.balance_now(&loan.row.account_ref);
-        balances.push(ReportedBalance { account: loan.row.account_ref.account.to_string(), balance_minor });
+        balances.push(ReportedBalance {
+            account: loan.row.account_ref.account.to_string(),
+            balance_minor,
+        });
     }
     let entries = world.entries.iter().map(|booked| Entry {
         number: booked.number,
@@ -49,15 +58,20 @@ pub(crate) fn build(world: &World) -> AuditInput {
         payment: None,
         refund_of: None,
     });
-    let trial = world.trial().lines().map(|(at, currency, code, turnover)| ReportedLine {
-        entity: booking_entity(at),
-        currency: currency.code().parse().unwrap(),
-        code: code.to_string(),
-        debits_minor: turnover.debits,
-        credits_minor: turnover.credits,
+    let trial = world
+        .trial()
+        .lines()
+        .map(|(at, currency, code, turnover)| ReportedLine {
+            entity: booking_entity(at),
+            currency: currency.code().parse().unwrap(),
+            code: code.to_string(),
+            debits_minor: turnover.debits,
+            credits_minor: turnover.credits,
+        });
+    let closings = world.closings.iter().map(|(day, last_entry)| Closing {
+        day: *day,
+        last_entry: *last_entry,
     });
-    let closings =
-        world.closings.iter().map(|(day, last_entry)| Closing { day: *day, last_entry: *last_entry });
     AuditInput {
         closed_through,
         accounts,
@@ -73,11 +87,16 @@ pub(crate) fn build(world: &World) -> AuditInput {
         holidays: world
             .holidays
             .iter()
-            .map(|DatedValue { from, value: BusinessDays { closed, open } }| Holidays {
-                from: *from,
-                closed: closed.clone(),
-                worked: open.clone(),
-            })
+            .map(
+                |DatedValue {
+                     from,
+                     value: BusinessDays { closed, open },
+                 }| Holidays {
+                    from: *from,
+                    closed: closed.clone(),
+                    worked: open.clone(),
+                },
+            )
             .collect(),
         closings: closings.collect(),
         clearing: None,
@@ -92,7 +111,10 @@ pub(crate) fn build(world: &World) -> AuditInput {
 }
 
 fn booking_entity(entity: &dujiang_bank_domain::general_ledger::BookingEntity) -> BookingEntity {
-    BookingEntity { member: entity.member.to_string(), branch: entity.branch.to_string() }
+    BookingEntity {
+        member: entity.member.to_string(),
+        branch: entity.branch.to_string(),
+    }
 }
 
 fn rates(world: &World) -> Vec<PostedRate> {
@@ -109,7 +131,11 @@ fn rates(world: &World) -> Vec<PostedRate> {
 }
 
 fn account(world: &World, deposit: &world::Deposit) -> Account {
-    let accrued = if deposit.product < 2 { "223101" } else { "223102" };
+    let accrued = if deposit.product < 2 {
+        "223101"
+    } else {
+        "223102"
+    };
     Account {
         account: deposit.account_ref.account.to_string(),
         entity: booking_entity(&deposit.account_ref.entity),
@@ -117,7 +143,11 @@ fn account(world: &World, deposit: &world::Deposit) -> Account {
         opened: deposit.opened,
         closed: deposit.closed,
         // Simulated customers may overdraw freely, except on repayment accounts.
-        limit_minor: if world.is_collected_from(&deposit.account_ref) { 0 } else { i64::MIN },
+        limit_minor: if world.is_collected_from(&deposit.account_ref) {
+            0
+        } else {
+            i64::MIN
+        },
         principal: world.principal(&deposit.account_ref).to_string(),
         product: Product::Deposit(Deposit {
             carried_minor: 0,
@@ -130,11 +160,21 @@ fn account(world: &World, deposit: &world::Deposit) -> Account {
 
 fn deposit_terms(terms: &InterestTerms) -> DepositTerms {
     let tiers = match &terms.rate {
-        RateRule::Single(rate) => vec![Tier { from_minor: 0, rate: rate_of(rate) }],
-        RateRule::ByTerm(tiers) => vec![Tier { from_minor: 0, rate: rate_of(&tiers[0].rate) }],
-        RateRule::WholeBalance(tiers) | RateRule::Marginal(tiers) => {
-            tiers.iter().map(|tier| Tier { from_minor: tier.from_minor, rate: rate_of(&tier.rate) }).collect()
-        }
+        RateRule::Single(rate) => vec![Tier {
+            from_minor: 0,
+            rate: rate_of(rate),
+        }],
+        RateRule::ByTerm(tiers) => vec![Tier {
+            from_minor: 0,
+            rate: rate_of(&tiers[0].rate),
+        }],
+        RateRule::WholeBalance(tiers) | RateRule::Marginal(tiers) => tiers
+            .iter()
+            .map(|tier| Tier {
+                from_minor: tier.from_minor,
+                rate: rate_of(&tier.rate),
+            })
+            .collect(),
     };
     let (settles_in, settles_on) = match terms.settlement {
         Settlement::Monthly { day } => ((1..=12).collect(), day),
@@ -185,8 +225,12 @@ fn time_deposit_account(world: &World, time: &TimeAccount) -> Account {
     let (term, at_notice, tax) = match &time.initial {
         Holding::FixedTerm { deposit, renews } => {
             let moves = Some(RollConvention::ModifiedFollowing);
-            let term =
-                Term { months: deposit.months, days: DayCount::Months, renews: *renews, convention: moves };
+            let term = Term {
+                months: deposit.months,
+                days: DayCount::Months,
+                renews: *renews,
+                convention: moves,
+            };
             (Some(term), None, Some(posted("tax")))
         }
         Holding::Notice { .. } => (None, Some(NOTICE), None),
@@ -196,7 +240,11 @@ fn time_deposit_account(world: &World, time: &TimeAccount) -> Account {
         entity: booking_entity(&time.account_ref.entity),
         currency: Currency::CNY,
         opened: time.opened,
-        closed: time.holdings.last_key_value().filter(|(_, holding)| holding.is_none()).map(|(day, _)| *day),
+        closed: time
+            .holdings
+            .last_key_value()
+            .filter(|(_, holding)| holding.is_none())
+            .map(|(day, _)| *day),
         limit_minor: 0,
         principal: world.principal(&time.account_ref).to_string(),
         product: Product::Time(TimeDeposit {
@@ -216,10 +264,10 @@ fn loan_account(world: &World, loan: &world::Loan) -> Account {
     let product = Loan {
         principal_minor: loan.minor,
         rate: agreement.terms.rate.to_string(),
-        floating: agreement
-            .floating
-            .as_ref()
-            .map(|floating| FloatingTerms { rate: rate_of(&floating.rate), at_new_year: true }),
+        floating: agreement.floating.as_ref().map(|floating| FloatingTerms {
+            rate: rate_of(&floating.rate),
+            at_new_year: true,
+        }),
         method: match agreement.terms.method {
             AuditMethod::EqualInstalments => Method::EqualInstalments,
             AuditMethod::EqualPrincipal => Method::EqualPrincipal,

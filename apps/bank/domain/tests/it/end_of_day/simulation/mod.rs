@@ -87,7 +87,9 @@ fn detects_injected_bugs() {
     let clean = |seed, defect| {
         let run = || run(&Scenario::new(seed, false), Some(seed), defect);
         // A panic in the simulation also counts as detection.
-        std::panic::catch_unwind(|| dujiang_bank_auditor::audit(&audit_input::build(&run())).is_clean())
+        std::panic::catch_unwind(|| {
+            dujiang_bank_auditor::audit(&audit_input::build(&run())).is_clean()
+        })
     };
     for defect in InjectedBug::ALL {
         let found = (0..6).any(|seed| !clean(seed, Some(defect)).unwrap_or(false));

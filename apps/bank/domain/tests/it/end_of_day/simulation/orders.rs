@@ -2,9 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_bank_auditor::input::{Kind as EntryKind, NoticeCancellation, NoticeRecord, PrepaymentRecord};
+use dujiang_bank_auditor::input::{
+    Kind as EntryKind, NoticeCancellation, NoticeRecord, PrepaymentRecord,
+};
 use dujiang_bank_domain::end_of_day::posting::AccountRef;
-use dujiang_bank_domain::end_of_day::time_deposits::{Holding, TimeDeposit, TimeSlice, accrue, rate_of_term};
+use dujiang_bank_domain::end_of_day::time_deposits::{
+    Holding, TimeDeposit, TimeSlice, accrue, rate_of_term,
+};
 use dujiang_bank_domain::end_of_day::{Posting, PostingKind, PostingRules};
 use dujiang_bank_domain::general_ledger::Event;
 use dujiang_bank_domain::rules::Rate;
@@ -26,13 +30,27 @@ pub(crate) const NOTICE: (u16, i64) = (7, 5_000_000);
 #[derive(Clone)]
 pub(crate) enum Order {
     /// Opens a time deposit; a notice deposit if `months` is `None`.
-    Place { account_ref: AccountRef, from: AccountRef, minor: i64, months: Option<u16>, renews: bool },
+    Place {
+        account_ref: AccountRef,
+        from: AccountRef,
+        minor: i64,
+        months: Option<u16>,
+        renews: bool,
+    },
     /// Withdraws from a time deposit, up to its balance.
     Withdraw { account: AccountNumber, minor: i64 },
     /// Gives notice `days` ahead, or cancels the active notice.
-    Notify { account: AccountNumber, minor: i64, days: i32 },
+    Notify {
+        account: AccountNumber,
+        minor: i64,
+        days: i32,
+    },
     /// Prepays up to `minor` of a loan.
-    RepayEarly { loan: AccountNumber, minor: i64, shorter: bool },
+    RepayEarly {
+        loan: AccountNumber,
+        minor: i64,
+        shorter: bool,
+    },
 }
 
 pub(crate) struct TimeAccount {
@@ -84,15 +102,26 @@ impl Order {
         match random.below(4) {
             0 if !closing => {
                 let loan = loans[random.index(loans.len())];
-                Self::RepayEarly { loan, minor: random.minor(2_000_000), shorter: random.chance(50) }
+                Self::RepayEarly {
+                    loan,
+                    minor: random.minor(2_000_000),
+                    shorter: random.chance(50),
+                }
             }
             0 | 1 => {
                 let account = if closing { at_notice } else { any };
-                Self::Withdraw { account, minor: random.minor(20_000_000) }
+                Self::Withdraw {
+                    account,
+                    minor: random.minor(20_000_000),
+                }
             }
             _ => {
                 let days = i32::from(NOTICE.0) + i32::try_from(random.below(3)).unwrap();
-                Self::Notify { account: at_notice, minor: NOTICE.1 + random.minor(3_000_000), days }
+                Self::Notify {
+                    account: at_notice,
+                    minor: NOTICE.1 + random.minor(3_000_000),
+                    days,
+                }
             }
         }
     }
@@ -101,17 +130,41 @@ impl Order {
 impl World {
     pub(crate) fn order(&mut self, order: &Order, day: Date) {
         match order {
-            Order::Place { account_ref, from, minor, months, renews } => {
+            Order::Place {
+                account_ref,
+                from,
+                minor,
+                months,
+                renews,
+            } => {
                 let principal = Money::new(*minor, Currency::CNY);
                 let holding = if let Some(months) = *months {
-                    let ProductKind::FixedTerm { rates, count, .. } = &self.kinds[0] else { unreachable!() };
+                    let ProductKind::FixedTerm { rates, count, .. } = &self.kinds[0] else {
+                        unreachable!()
+                    };
                     let rate = rate_of_term(rates, months, day, &self.posted).unwrap();
-                    let deposit =
-                        FixedDeposit { principal, opened: day, months, rate, count: *count, ends: None };
-                    Holding::FixedTerm { deposit, renews: *renews }
+                    let deposit = FixedDeposit {
+                        principal,
+                        opened: day,
+                        months,
+                        rate,
+                        count: *count,
+                        ends: None,
+                    };
+                    Holding::FixedTerm {
+                        deposit,
+                        renews: *renews,
+                    }
                 } else {
-                    let deposit = NoticeDeposit { principal, opened: day, lapsed: Vec::new() };
-                    Holding::Notice { deposit, notice: None }
+                    let deposit = NoticeDeposit {
+                        principal,
+                        opened: day,
+                        lapsed: Vec::new(),
+                    };
+                    Holding::Notice {
+                        deposit,
+                        notice: None,
+                    }
                 };
                 let [debit, credit] = self.event(Event::Transfer, from, Some(account_ref), *minor);
                 let lines = self.transfer_lines((from, debit), (account_ref, credit));
@@ -127,8 +180,16 @@ impl World {
                 self.time.insert(account_ref.account, time);
             }
             Order::Withdraw { account, minor } => self.withdraw(*account, *minor, day),
-            Order::Notify { account, minor, days } => self.notify(*account, *minor, day, day + days.days()),
-            Order::RepayEarly { loan, minor, shorter } => self.repay_early(*loan, *minor, *shorter, day),
+            Order::Notify {
+                account,
+                minor,
+                days,
+            } => self.notify(*account, *minor, day, day + days.days()),
+            Order::RepayEarly {
+                loan,
+                minor,
+                shorter,
+            } => self.repay_early(*loan, *minor, *shorter, day),
         }
     }
 
@@ -139,38 +200,81 @@ impl World {
         let holding = holding.clone()?;
         let kind = &self.kinds[usize::from(matches!(holding, Holding::Notice { .. }))];
         let (account_ref, paid_to) = (time.account_ref.clone(), time.paid_to.clone());
-        Some(TimeDeposit { account_ref, holding, kind, kind_before: kind, paid_to })
+        Some(TimeDeposit {
+            account_ref,
+            holding,
+            kind,
+            kind_before: kind,
+            paid_to,
+        })
     }
 
     fn withdraw(&mut self, account: AccountNumber, minor: i64, day: Date) {
-        let Some(mut deposit) = self.time_deposit(account, day) else { return };
+        let Some(mut deposit) = self.time_deposit(account, day) else {
+            return;
+        };
         deposit.holding = deposit.holding.on(day);
         let balance = deposit.holding.principal().minor;
         // Withdraw in full rather than leave less than the minimum balance.
         let leaves_too_little =
             matches!(deposit.holding, Holding::Notice { .. }) && balance - minor < NOTICE.1;
-        let minor = if leaves_too_little { balance } else { minor.min(balance) };
-        let ledger = PostingRules { chart: &self.chart, mapping: &self.mapping };
+        let minor = if leaves_too_little {
+            balance
+        } else {
+            minor.min(balance)
+        };
+        let ledger = PostingRules {
+            chart: &self.chart,
+            mapping: &self.mapping,
+        };
         let result = deposit.withdraw(minor, day, &self.posted, ledger).unwrap();
         self.save_holding(account, day, result.remaining, result.postings);
     }
 
     fn notify(&mut self, account: AccountNumber, minor: i64, day: Date, withdraws: Date) {
-        let Some(mut before) = self.time_deposit(account, day) else { return };
+        let Some(mut before) = self.time_deposit(account, day) else {
+            return;
+        };
         before.holding = before.holding.on(day);
-        let Holding::Notice { mut deposit, notice } = before.holding.clone() else { return };
+        let Holding::Notice {
+            mut deposit,
+            notice,
+        } = before.holding.clone()
+        else {
+            return;
+        };
         let minor = minor.min(deposit.principal.minor);
         deposit.lapsed.extend(notice);
-        let now = notice.is_none().then_some(Notice { given: day, withdraws, minor });
-        let holding = Holding::Notice { deposit, notice: now };
-        let ledger = PostingRules { chart: &self.chart, mapping: &self.mapping };
-        let postings = before.adjust_accrual(Some(&holding), 0, day, &self.posted, ledger).unwrap();
+        let now = notice.is_none().then_some(Notice {
+            given: day,
+            withdraws,
+            minor,
+        });
+        let holding = Holding::Notice {
+            deposit,
+            notice: now,
+        };
+        let ledger = PostingRules {
+            chart: &self.chart,
+            mapping: &self.mapping,
+        };
+        let postings = before
+            .adjust_accrual(Some(&holding), 0, day, &self.posted, ledger)
+            .unwrap();
         let after_entry = self.entries.len() as u64;
         let notices = &mut self.time.get_mut(&account).unwrap().notices;
         if notice.is_none() {
-            notices.push(NoticeRecord { given: day, withdraws, minor, cancelled: None });
+            notices.push(NoticeRecord {
+                given: day,
+                withdraws,
+                minor,
+                cancelled: None,
+            });
         } else {
-            notices.last_mut().unwrap().cancelled = Some(NoticeCancellation { on: day, after_entry });
+            notices.last_mut().unwrap().cancelled = Some(NoticeCancellation {
+                on: day,
+                after_entry,
+            });
         }
         self.save_holding(account, day, Some(holding), postings);
     }
@@ -183,7 +287,11 @@ impl World {
         holding: Option<Holding>,
         postings: Vec<Posting>,
     ) {
-        self.time.get_mut(&account).unwrap().holdings.insert(day, holding);
+        self.time
+            .get_mut(&account)
+            .unwrap()
+            .holdings
+            .insert(day, holding);
         for posting in postings {
             let kind = match posting.key.kind {
                 PostingKind::Interest => EntryKind::Interest,
@@ -197,29 +305,54 @@ impl World {
 
     /// Prepays with at most half the repayment account's balance, if nothing is due.
     fn repay_early(&mut self, account: AccountNumber, minor: i64, shorter: bool, day: Date) {
-        let Some(loan) = self.loans.get(&account) else { return };
+        let Some(loan) = self.loans.get(&account) else {
+            return;
+        };
         let source = loan.row.repaid_from.clone().unwrap();
         let mut state = loan.row.state.clone();
-        let minor = minor.min(self.balance_now(&source) / 2).min(state.outstanding_minor().unwrap());
-        let then = if shorter { PrepaymentEffect::ShorterTerm } else { PrepaymentEffect::SmallerInstalments };
-        let terms = PrepaymentTerms { fee: Rate::ZERO, free_after_months: None, min_minor: 0, effect: then };
+        let minor = minor
+            .min(self.balance_now(&source) / 2)
+            .min(state.outstanding_minor().unwrap());
+        let then = if shorter {
+            PrepaymentEffect::ShorterTerm
+        } else {
+            PrepaymentEffect::SmallerInstalments
+        };
+        let terms = PrepaymentTerms {
+            fee: Rate::ZERO,
+            free_after_months: None,
+            min_minor: 0,
+            effect: then,
+        };
         if minor <= 0 {
             return;
         }
         let terms = (&terms, loan.drawn);
-        let Ok(result) = state.prepay(&loan.row.agreement, terms, day, Some(minor), &self.posted) else {
+        let Ok(result) = state.prepay(&loan.row.agreement, terms, day, Some(minor), &self.posted)
+        else {
             return;
         };
-        let paid = |kind, minor| AmountDue { due: day, kind, minor };
+        let paid = |kind, minor| AmountDue {
+            due: day,
+            kind,
+            minor,
+        };
         let paid = [
             paid(DebtComponent::Interest, result.interest_minor),
             paid(DebtComponent::Principal, result.principal_minor),
         ];
-        let ledger = PostingRules { chart: &self.chart, mapping: &self.mapping };
+        let ledger = PostingRules {
+            chart: &self.chart,
+            mapping: &self.mapping,
+        };
         let lines = loan.row.repayment(&source, &paid, ledger).unwrap();
         let loan = self.loans.get_mut(&account).unwrap();
         loan.row.state = state;
-        loan.early.push(PrepaymentRecord { on: day, minor, shorter });
+        loan.early.push(PrepaymentRecord {
+            on: day,
+            minor,
+            shorter,
+        });
         self.post_instruction(EntryKind::Repayment, account, lines, day);
     }
 
@@ -231,10 +364,18 @@ impl World {
         through: Option<AccountNumber>,
     ) -> TimeSlice {
         let within = |account: &&AccountNumber| {
-            after.is_none_or(|after| **account > after) && through.is_none_or(|through| **account <= through)
+            after.is_none_or(|after| **account > after)
+                && through.is_none_or(|through| **account <= through)
         };
-        let deposits = self.time.keys().filter(within).filter_map(|account| self.time_deposit(*account, day));
-        let ledger = PostingRules { chart: &self.chart, mapping: &self.mapping };
+        let deposits = self
+            .time
+            .keys()
+            .filter(within)
+            .filter_map(|account| self.time_deposit(*account, day));
+        let ledger = PostingRules {
+            chart: &self.chart,
+            mapping: &self.mapping,
+        };
         let reference = (&self.posted, self.holidays_after(day));
         accrue(day, &deposits.collect::<Vec<_>>(), reference, ledger).unwrap()
     }

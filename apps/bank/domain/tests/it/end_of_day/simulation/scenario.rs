@@ -22,7 +22,12 @@ use super::Random;
 use super::orders::{NOTICE, Order};
 
 /// Classes of the products below, by index.
-const CLASSES: [&str; 4] = ["personal-current", "company-current", "personal-term", "notice"];
+const CLASSES: [&str; 4] = [
+    "personal-current",
+    "company-current",
+    "personal-term",
+    "notice",
+];
 /// Minimum run length: covers a settlement day and lets most defaults pass 90 days.
 const DAYS_MIN: u64 = 125;
 
@@ -43,17 +48,34 @@ pub(crate) struct Day {
 #[derive(Clone)]
 pub(crate) enum Booking {
     /// Opens an account, with an optional payout account.
-    Open { account_ref: AccountRef, product: usize, paid_to: Option<AccountRef> },
+    Open {
+        account_ref: AccountRef,
+        product: usize,
+        paid_to: Option<AccountRef>,
+    },
     /// Cash deposit (withdrawal if negative), value-dated `value_days` from the booking date.
-    Cash { account: AccountNumber, minor: i64, value_days: i32 },
+    Cash {
+        account: AccountNumber,
+        minor: i64,
+        value_days: i32,
+    },
     /// Closes the account and pays out its balance.
     Close { account: AccountNumber },
     /// From one deposit to another.
-    Transfer { from: AccountNumber, to: AccountNumber, minor: i64 },
+    Transfer {
+        from: AccountNumber,
+        to: AccountNumber,
+        minor: i64,
+    },
     /// A time deposit or prepayment instruction.
     Order(Order),
     /// A loan that is paid out into a deposit and collected from it.
-    Lend { account_ref: AccountRef, agreement: LoanAgreement, minor: i64, into: AccountNumber },
+    Lend {
+        account_ref: AccountRef,
+        agreement: LoanAgreement,
+        minor: i64,
+        into: AccountNumber,
+    },
 }
 
 fn test_account(serial: u64, branch: u64, class: &str) -> AccountRef {
@@ -70,12 +92,19 @@ fn test_account(serial: u64, branch: u64, class: &str) -> AccountRef {
 }
 
 fn posted(name: &str, spread: &str) -> RateSource {
-    RateSource::Posted { name: name.into(), spread: spread.parse().unwrap() }
+    RateSource::Posted {
+        name: name.into(),
+        spread: spread.parse().unwrap(),
+    }
 }
 
 /// Four deposit products that cover all fixing, tier, settlement and rounding options.
 fn products(random: &mut Random) -> Vec<InterestTerms> {
-    let remainder = if random.chance(50) { Remainder::Carried } else { Remainder::Dropped };
+    let remainder = if random.chance(50) {
+        Remainder::Carried
+    } else {
+        Remainder::Dropped
+    };
     let personal = InterestTerms {
         rate: RateRule::Single(posted("current", "0%")),
         fixing: Fixing::SettlementDay,
@@ -87,7 +116,10 @@ fn products(random: &mut Random) -> Vec<InterestTerms> {
         tax: None,
         overdraft: Some(posted("corporate", "15%")),
     };
-    let tier = |from_minor, spread| BalanceTier { from_minor, rate: posted("corporate", spread) };
+    let tier = |from_minor, spread| BalanceTier {
+        from_minor,
+        rate: posted("corporate", spread),
+    };
     let tiers = vec![tier(0, "0%"), tier(i64::from(u32::MAX) / 100, "0.13%")];
     let corporate = InterestTerms {
         rate: RateRule::Marginal(tiers.clone()),
@@ -105,7 +137,10 @@ fn products(random: &mut Random) -> Vec<InterestTerms> {
         ..corporate.clone()
     };
     let term = InterestTerms {
-        rate: RateRule::ByTerm(vec![TermTier { from_months: 3, rate: posted("corporate", "1%") }]),
+        rate: RateRule::ByTerm(vec![TermTier {
+            from_months: 3,
+            rate: posted("corporate", "1%"),
+        }]),
         fixing: Fixing::OpeningDay,
         day_count: DayCount::ThirtyE360,
         settlement: Settlement::AtEnd,
@@ -116,12 +151,21 @@ fn products(random: &mut Random) -> Vec<InterestTerms> {
 
 fn rates(random: &mut Random, begins: Date, days: i32) -> PostedRates {
     let mut posted = PostedRates::default();
-    for (name, low, high) in [("current", 5, 72), ("corporate", -40, 300), ("tax", 500, 2000)] {
+    for (name, low, high) in [
+        ("current", 5, 72),
+        ("corporate", -40, 300),
+        ("tax", 500, 2000),
+    ] {
         let mut day = begins;
         while day < begins + days.days() {
-            let hundredths = low + i64::try_from(random.below(u64::try_from(high - low).unwrap())).unwrap();
+            let hundredths =
+                low + i64::try_from(random.below(u64::try_from(high - low).unwrap())).unwrap();
             let sign = if hundredths < 0 { "-" } else { "" };
-            let text = format!("{sign}{}.{:02}%", hundredths.abs() / 100, hundredths.abs() % 100);
+            let text = format!(
+                "{sign}{}.{:02}%",
+                hundredths.abs() / 100,
+                hundredths.abs() % 100
+            );
             posted.publish(name, day, text.parse().unwrap()).unwrap();
             day += i32::try_from(7 + random.below(50)).unwrap().days();
         }
@@ -145,15 +189,28 @@ fn holidays(random: &mut Random, begins: Date) -> Timeline<BusinessDays> {
     let second = begins + 50.days();
     let (first, then) = (calendar(begins), calendar(second));
     Timeline::new(vec![
-        DatedValue { from: Date::MIN, value: first },
-        DatedValue { from: second, value: then },
+        DatedValue {
+            from: Date::MIN,
+            value: first,
+        },
+        DatedValue {
+            from: second,
+            value: then,
+        },
     ])
     .unwrap()
 }
 
 fn agreement(random: &mut Random) -> LoanAgreement {
-    let methods = [Method::EqualInstalments, Method::EqualPrincipal, Method::Bullet];
-    let counts = [PeriodCount::WholeMonths, PeriodCount::Days(DayCount::Act360)];
+    let methods = [
+        Method::EqualInstalments,
+        Method::EqualPrincipal,
+        Method::Bullet,
+    ];
+    let counts = [
+        PeriodCount::WholeMonths,
+        PeriodCount::Days(DayCount::Act360),
+    ];
     let conventions = [
         None,
         Some(BusinessDayConvention::Following),
@@ -183,7 +240,11 @@ fn agreement(random: &mut Random) -> LoanAgreement {
         },
         order: allocation::AllocationOrder {
             kinds: DebtComponent::ALL.to_vec(),
-            sequence: if random.chance(50) { Sequence::OldestFirst } else { Sequence::KindFirst },
+            sequence: if random.chance(50) {
+                Sequence::OldestFirst
+            } else {
+                Sequence::KindFirst
+            },
         },
         credit: None,
     }
@@ -210,7 +271,11 @@ impl Scenario {
             let account_ref = next(&mut random, CLASSES[product]);
             let paid_to = (product == 2).then(|| customers.first().cloned()).flatten();
             customers.push(account_ref.clone());
-            opened.push(Booking::Open { account_ref, product, paid_to });
+            opened.push(Booking::Open {
+                account_ref,
+                product,
+                paid_to,
+            });
         }
         let mut loans = Vec::new();
         let mut sources: Vec<AccountRef> = Vec::new();
@@ -219,7 +284,11 @@ impl Scenario {
                 source.clone()
             } else {
                 let account_ref = next(&mut random, CLASSES[0]);
-                opened.push(Booking::Open { account_ref: account_ref.clone(), product: 0, paid_to: None });
+                opened.push(Booking::Open {
+                    account_ref: account_ref.clone(),
+                    product: 0,
+                    paid_to: None,
+                });
                 account_ref
             };
             sources.push(source.clone());
@@ -232,24 +301,47 @@ impl Scenario {
                 into: source.account,
             };
             // Borrowers spend the proceeds, so repayments need new deposits. One borrower defaults.
-            let spent = if n == 2 { minor } else { random.minor(u64::try_from(minor).unwrap()) };
-            loans.push([lend, Booking::Cash { account: source.account, minor: -spent, value_days: 0 }]);
+            let spent = if n == 2 {
+                minor
+            } else {
+                random.minor(u64::try_from(minor).unwrap())
+            };
+            loans.push([
+                lend,
+                Booking::Cash {
+                    account: source.account,
+                    minor: -spent,
+                    value_days: 0,
+                },
+            ]);
         }
         sources.remove(2);
-        let mut days: Vec<Day> = (0..count).map(|_| Day::random(&mut random, &customers, &sources)).collect();
+        let mut days: Vec<Day> = (0..count)
+            .map(|_| Day::random(&mut random, &customers, &sources))
+            .collect();
         for (n, booking) in opened.into_iter().enumerate() {
             // Most accounts open on day 0; some open later, after a cut-off.
             let late = (4..8).contains(&n) && n % 4 != 2 && random.chance(50);
             let day = if late { random.index(20) } else { 0 };
             let target = &mut days[day];
-            let bookings = if late { &mut target.after_cut_off } else { &mut target.before_cut_off };
+            let bookings = if late {
+                &mut target.after_cut_off
+            } else {
+                &mut target.before_cut_off
+            };
             bookings.insert(0, booking);
         }
         // Close some accounts, but not the payout account.
-        for account in [&customers[1], &customers[4], &customers[6]].map(|account_ref| account_ref.account) {
+        for account in
+            [&customers[1], &customers[4], &customers[6]].map(|account_ref| account_ref.account)
+        {
             let day = random.index(days.len());
             let (day, late) = (&mut days[day], random.chance(50));
-            let bookings = if late { &mut day.after_cut_off } else { &mut day.before_cut_off };
+            let bookings = if late {
+                &mut day.after_cut_off
+            } else {
+                &mut day.before_cut_off
+            };
             bookings.push(Booking::Close { account });
         }
         let mut loan_accounts = Vec::new();
@@ -267,33 +359,65 @@ impl Scenario {
             let months = (n < 2).then(|| if random.chance(50) { 1 } else { 3 });
             let minor = NOTICE.1 + random.minor(50_000_000);
             let (from, renews) = (customers[0].clone(), random.chance(50));
-            let target = Order::Place { account_ref: account_ref.clone(), from, minor, months, renews };
-            days[1 + random.index(20)].before_cut_off.push(Booking::Order(target));
+            let target = Order::Place {
+                account_ref: account_ref.clone(),
+                from,
+                minor,
+                months,
+                renews,
+            };
+            days[1 + random.index(20)]
+                .before_cut_off
+                .push(Booking::Order(target));
             time.push(account_ref);
         }
         for day in &mut days {
-            for (bookings, closing) in [(&mut day.before_cut_off, false), (&mut day.after_cut_off, true)] {
+            for (bookings, closing) in [
+                (&mut day.before_cut_off, false),
+                (&mut day.after_cut_off, true),
+            ] {
                 if random.chance(5) {
-                    bookings.push(Booking::Order(Order::random(&mut random, &time, &loan_accounts, closing)));
+                    bookings.push(Booking::Order(Order::random(
+                        &mut random,
+                        &time,
+                        &loan_accounts,
+                        closing,
+                    )));
                 }
             }
         }
-        Self { begins, posted, holidays, products, days }
+        Self {
+            begins,
+            posted,
+            holidays,
+            products,
+            days,
+        }
     }
 }
 
 impl Day {
     fn random(random: &mut Random, customers: &[AccountRef], sources: &[AccountRef]) -> Self {
-        let mut before_cut_off: Vec<_> =
-            (0..random.below(4)).map(|_| Booking::random(random, customers)).collect();
-        let after_cut_off = (0..random.below(3)).map(|_| Booking::random(random, customers)).collect();
+        let mut before_cut_off: Vec<_> = (0..random.below(4))
+            .map(|_| Booking::random(random, customers))
+            .collect();
+        let after_cut_off = (0..random.below(3))
+            .map(|_| Booking::random(random, customers))
+            .collect();
         for source in sources {
             if random.chance(4) {
                 let minor = random.minor(1_500_000);
-                before_cut_off.push(Booking::Cash { account: source.account, minor, value_days: 0 });
+                before_cut_off.push(Booking::Cash {
+                    account: source.account,
+                    minor,
+                    value_days: 0,
+                });
             }
         }
-        Self { before_cut_off, after_cut_off }
+        Self {
+            before_cut_off,
+            after_cut_off,
+        }
     }
 }
 
@@ -301,17 +425,37 @@ impl Booking {
     fn random(random: &mut Random, customers: &[AccountRef]) -> Self {
         let account = customers[random.index(customers.len())].account;
         match random.below(10) {
-            0..5 => Self::Cash { account, minor: random.minor(90_000_000), value_days: 0 },
-            5..7 => Self::Cash { account, minor: -random.minor(50_000_000), value_days: 0 },
+            0..5 => Self::Cash {
+                account,
+                minor: random.minor(90_000_000),
+                value_days: 0,
+            },
+            5..7 => Self::Cash {
+                account,
+                minor: -random.minor(50_000_000),
+                value_days: 0,
+            },
             7 => {
                 let value_days = -i32::try_from(1 + random.below(60)).unwrap();
                 let minor = random.minor(60_000_000);
-                Self::Cash { account, minor: if random.chance(40) { -minor } else { minor }, value_days }
+                Self::Cash {
+                    account,
+                    minor: if random.chance(40) { -minor } else { minor },
+                    value_days,
+                }
             }
-            8 => Self::Cash { account, minor: random.minor(60_000_000), value_days: 2 },
+            8 => Self::Cash {
+                account,
+                minor: random.minor(60_000_000),
+                value_days: 2,
+            },
             _ => {
                 let to = customers[random.index(customers.len())].account;
-                Self::Transfer { from: account, to, minor: random.minor(9_000_000) }
+                Self::Transfer {
+                    from: account,
+                    to,
+                    minor: random.minor(9_000_000),
+                }
             }
         }
     }

@@ -46,8 +46,13 @@ pub(crate) enum InjectedBug {
 }
 
 impl InjectedBug {
-    pub(crate) const ALL: [Self; 5] =
-        [Self::Torn, Self::StaleWritten, Self::LiveBalances, Self::HistoryForgotten, Self::CutOffIgnored];
+    pub(crate) const ALL: [Self; 5] = [
+        Self::Torn,
+        Self::StaleWritten,
+        Self::LiveBalances,
+        Self::HistoryForgotten,
+        Self::CutOffIgnored,
+    ];
 }
 
 pub(crate) struct Deposit {
@@ -131,8 +136,10 @@ impl World {
             chart,
             mapping,
             posted: scenario.posted.clone(),
-            risk: serde_json::from_str(include_str!("../../../../../../../examples/tables/loan-risk.json"))
-                .unwrap(),
+            risk: serde_json::from_str(include_str!(
+                "../../../../../../../examples/tables/loan-risk.json"
+            ))
+            .unwrap(),
             holidays: scenario.holidays.clone(),
             products: scenario.products.clone(),
             deposits: BTreeMap::new(),
@@ -165,7 +172,11 @@ impl World {
         let ignored = self.defect == Some(InjectedBug::CutOffIgnored);
         let day = self.day.closing().filter(|_| ignored).unwrap_or(open);
         match booking {
-            Booking::Open { account_ref, product, paid_to } => {
+            Booking::Open {
+                account_ref,
+                product,
+                paid_to,
+            } => {
                 let deposit = Deposit {
                     account_ref: account_ref.clone(),
                     opened: day,
@@ -177,31 +188,62 @@ impl World {
                 };
                 self.deposits.insert(account_ref.account, deposit);
             }
-            Booking::Cash { account, minor, value_days } => {
-                let Some(deposit) = self.open_deposit(*account) else { return };
-                let event = if *minor > 0 { Event::CashDeposit } else { Event::CashWithdrawal };
+            Booking::Cash {
+                account,
+                minor,
+                value_days,
+            } => {
+                let Some(deposit) = self.open_deposit(*account) else {
+                    return;
+                };
+                let event = if *minor > 0 {
+                    Event::CashDeposit
+                } else {
+                    Event::CashWithdrawal
+                };
                 let entries = self.event(event, &deposit.account_ref, None, minor.abs());
                 let own = usize::from(*minor > 0);
-                let mut lines = entries.map(|entry| Line { account: None, entry });
+                let mut lines = entries.map(|entry| Line {
+                    account: None,
+                    entry,
+                });
                 lines[own].account = Some(*account);
-                let value_on = day.checked_add(value_days.days()).unwrap().max(deposit.opened);
+                let value_on = day
+                    .checked_add(value_days.days())
+                    .unwrap()
+                    .max(deposit.opened);
                 self.post_customer(lines.to_vec(), day, value_on);
             }
             Booking::Transfer { from, to, minor } => {
-                let (Some(one), Some(other)) = (self.open_deposit(*from), self.open_deposit(*to)) else {
+                let (Some(one), Some(other)) = (self.open_deposit(*from), self.open_deposit(*to))
+                else {
                     return;
                 };
                 if from != to {
-                    let [debit, _] =
-                        self.event(Event::Transfer, &one.account_ref, Some(&other.account_ref), *minor);
-                    let [_, credit] =
-                        self.event(Event::Transfer, &one.account_ref, Some(&other.account_ref), *minor);
-                    let lines = self.transfer_lines((&one.account_ref, debit), (&other.account_ref, credit));
+                    let [debit, _] = self.event(
+                        Event::Transfer,
+                        &one.account_ref,
+                        Some(&other.account_ref),
+                        *minor,
+                    );
+                    let [_, credit] = self.event(
+                        Event::Transfer,
+                        &one.account_ref,
+                        Some(&other.account_ref),
+                        *minor,
+                    );
+                    let lines = self
+                        .transfer_lines((&one.account_ref, debit), (&other.account_ref, credit));
                     self.post_customer(lines, day, day);
                 }
             }
             Booking::Close { account } => self.close_account(*account, day),
-            Booking::Lend { account_ref, agreement, minor, into } => {
+            Booking::Lend {
+                account_ref,
+                agreement,
+                minor,
+                into,
+            } => {
                 let source = self.deposits[into].account_ref.clone();
                 let principal = Money::new(*minor, Currency::CNY);
                 let rows = schedule(&agreement.terms, principal, day, None).unwrap();
@@ -209,7 +251,8 @@ impl World {
                 if let Some(floating) = &mut agreement.floating {
                     floating.drawn = day;
                 }
-                let [debit, credit] = self.event(Event::LoanDisbursed, account_ref, Some(&source), *minor);
+                let [debit, credit] =
+                    self.event(Event::LoanDisbursed, account_ref, Some(&source), *minor);
                 let lines = self.transfer_lines((account_ref, debit), (&source, credit));
                 let row = LoanRow {
                     account_ref: account_ref.clone(),
@@ -218,8 +261,15 @@ impl World {
                     repaid_from: Some(source),
                     state: LoanState::term_loan(day, &rows),
                 };
-                self.loans
-                    .insert(account_ref.account, Loan { row, drawn: day, minor: *minor, early: Vec::new() });
+                self.loans.insert(
+                    account_ref.account,
+                    Loan {
+                        row,
+                        drawn: day,
+                        minor: *minor,
+                        early: Vec::new(),
+                    },
+                );
                 self.post_customer(lines, day, day);
             }
             Booking::Order(order) => self.order(order, day),
@@ -227,32 +277,58 @@ impl World {
     }
 
     fn open_deposit(&self, account: AccountNumber) -> Option<&Deposit> {
-        self.deposits.get(&account).filter(|deposit| deposit.closed.is_none())
+        self.deposits
+            .get(&account)
+            .filter(|deposit| deposit.closed.is_none())
     }
 
     /// Closes an account on the open day, in any end-of-day phase.
     fn close_account(&mut self, account: AccountNumber, on: Date) {
-        let Some(deposit) = self.open_deposit(account) else { return };
+        let Some(deposit) = self.open_deposit(account) else {
+            return;
+        };
         let account_ref = deposit.account_ref.clone();
         let principal = self.principal(&account_ref);
-        if deposit.opened >= on || self.account_entries(account, principal).any(|booked| booked.value_on > on)
+        if deposit.opened >= on
+            || self
+                .account_entries(account, principal)
+                .any(|booked| booked.value_on > on)
         {
             return;
         }
         // Process the previous day now if needed; the batch then skips this account.
         let before = on.yesterday().unwrap();
-        let ledger = PostingRules { chart: &self.chart, mapping: &self.mapping };
-        let due = accrue(before, &[self.row(deposit, before)], (&self.posted, &self.risk), ledger).unwrap();
+        let ledger = PostingRules {
+            chart: &self.chart,
+            mapping: &self.mapping,
+        };
+        let due = accrue(
+            before,
+            &[self.row(deposit, before)],
+            (&self.posted, &self.risk),
+            ledger,
+        )
+        .unwrap();
         self.save(due);
-        let ledger = PostingRules { chart: &self.chart, mapping: &self.mapping };
+        let ledger = PostingRules {
+            chart: &self.chart,
+            mapping: &self.mapping,
+        };
         let row = self.row(&self.deposits[&account], on);
         let closed = deposits::close(on, &row, &self.posted, ledger).unwrap();
         self.save(closed);
         let left = self.balance_now(&account_ref);
         if left != 0 {
-            let event = if left > 0 { Event::CashWithdrawal } else { Event::CashDeposit };
+            let event = if left > 0 {
+                Event::CashWithdrawal
+            } else {
+                Event::CashDeposit
+            };
             let entries = self.event(event, &account_ref, None, left.abs());
-            let mut lines = entries.map(|entry| Line { account: None, entry });
+            let mut lines = entries.map(|entry| Line {
+                account: None,
+                entry,
+            });
             lines[usize::from(left < 0)].account = Some(account);
             self.post_customer(lines.to_vec(), on, on);
         }
@@ -278,8 +354,17 @@ impl World {
                 PostingKind::Repayment => Kind::Repayment,
                 _ => Kind::Accrual,
             };
-            assert!(posting.lines.len() <= 16, "a posting has at most sixteen entries");
-            self.post(&posting.key.to_string(), kind, posting.lines, posting.booked_on, posting.value_on);
+            assert!(
+                posting.lines.len() <= 16,
+                "a posting has at most sixteen entries"
+            );
+            self.post(
+                &posting.key.to_string(),
+                kind,
+                posting.lines,
+                posting.booked_on,
+                posting.value_on,
+            );
         }
     }
 
@@ -292,7 +377,15 @@ impl World {
     ) -> [Entry; 2] {
         let amount = Money::new(minor, Currency::CNY);
         let other = other.map(|account_ref| &account_ref.product);
-        self.mapping.entries(event, &account_ref.entity, &account_ref.product, other, amount).unwrap()
+        self.mapping
+            .entries(
+                event,
+                &account_ref.entity,
+                &account_ref.product,
+                other,
+                amount,
+            )
+            .unwrap()
     }
 
     /// Builds the lines of a transfer, with interbranch lines if needed.
@@ -301,18 +394,32 @@ impl World {
         (one, debit): (&AccountRef, Entry),
         (other, credit): (&AccountRef, Entry),
     ) -> Vec<Line> {
-        let at = |entity: &BookingEntity, entry: Entry| Entry { entity: entity.clone(), ..entry };
+        let at = |entity: &BookingEntity, entry: Entry| Entry {
+            entity: entity.clone(),
+            ..entry
+        };
         let code = self.chart.for_purpose(Purpose::Interbranch);
         let amount = debit.amount;
         let mut lines = vec![
-            Line { account: Some(one.account), entry: at(&one.entity, debit) },
-            Line { account: Some(other.account), entry: at(&other.entity, credit) },
+            Line {
+                account: Some(one.account),
+                entry: at(&one.entity, debit),
+            },
+            Line {
+                account: Some(other.account),
+                entry: at(&other.entity, credit),
+            },
         ];
         if one.entity != other.entity {
             for (entity, side) in [(&one.entity, Side::Credit), (&other.entity, Side::Debit)] {
                 lines.push(Line {
                     account: None,
-                    entry: Entry { entity: entity.clone(), code, side, amount },
+                    entry: Entry {
+                        entity: entity.clone(),
+                        code,
+                        side,
+                        amount,
+                    },
                 });
             }
         }
@@ -321,7 +428,13 @@ impl World {
 
     pub(crate) fn post_customer(&mut self, lines: Vec<Line>, booked_on: Date, value_on: Date) {
         self.bookings += 1;
-        self.post(&format!("customer/{}", self.bookings), Kind::Other, lines, booked_on, value_on);
+        self.post(
+            &format!("customer/{}", self.bookings),
+            Kind::Other,
+            lines,
+            booked_on,
+            value_on,
+        );
     }
 
     /// Posts an instruction. Like end-of-day keys, the posting ID contains the account.
@@ -333,16 +446,38 @@ impl World {
         day: Date,
     ) {
         self.bookings += 1;
-        self.post(&format!("order/{}/{account}", self.bookings), kind, lines, day, day);
+        self.post(
+            &format!("order/{}/{account}", self.bookings),
+            kind,
+            lines,
+            day,
+            day,
+        );
     }
 
-    fn post(&mut self, posting: &str, kind: Kind, lines: Vec<Line>, booked_on: Date, value_on: Date) {
-        assert!(self.keys.insert(posting.to_owned()), "{posting} is booked twice");
+    fn post(
+        &mut self,
+        posting: &str,
+        kind: Kind,
+        lines: Vec<Line>,
+        booked_on: Date,
+        value_on: Date,
+    ) {
+        assert!(
+            self.keys.insert(posting.to_owned()),
+            "{posting} is booked twice"
+        );
         for line in lines {
             if let Some(account) = line.account {
-                self.of_account.entry(account).or_default().push(self.entries.len());
+                self.of_account
+                    .entry(account)
+                    .or_default()
+                    .push(self.entries.len());
             }
-            self.of_day.entry(booked_on).or_default().push(self.entries.len());
+            self.of_day
+                .entry(booked_on)
+                .or_default()
+                .push(self.entries.len());
             let number = self.entries.len() as u64 + 1;
             self.entries.push(StoredEntry {
                 number,
@@ -356,13 +491,22 @@ impl World {
     }
 
     /// Returns an account's entries under a GL code.
-    fn account_entries(&self, account: AccountNumber, code: Code) -> impl Iterator<Item = &StoredEntry> {
+    fn account_entries(
+        &self,
+        account: AccountNumber,
+        code: Code,
+    ) -> impl Iterator<Item = &StoredEntry> {
         let indexes = self.of_account.get(&account).map_or(&[][..], Vec::as_slice);
-        indexes.iter().map(|at| &self.entries[*at]).filter(move |booked| booked.line.entry.code == code)
+        indexes
+            .iter()
+            .map(|at| &self.entries[*at])
+            .filter(move |booked| booked.line.entry.code == code)
     }
 
     pub(crate) fn is_collected_from(&self, account_ref: &AccountRef) -> bool {
-        self.loans.values().any(|loan| loan.row.repaid_from.as_ref() == Some(account_ref))
+        self.loans
+            .values()
+            .any(|loan| loan.row.repaid_from.as_ref() == Some(account_ref))
     }
 
     pub(crate) fn principal(&self, account_ref: &AccountRef) -> Code {
@@ -371,7 +515,9 @@ impl World {
 
     fn balance(&self, account_ref: &AccountRef, counts: impl Fn(&StoredEntry) -> bool) -> i64 {
         let own = self.account_entries(account_ref.account, self.principal(account_ref));
-        own.filter(|booked| counts(booked)).map(|booked| credit(&booked.line.entry)).sum()
+        own.filter(|booked| counts(booked))
+            .map(|booked| credit(&booked.line.entry))
+            .sum()
     }
 
     pub(crate) fn balance_now(&self, account_ref: &AccountRef) -> i64 {
@@ -401,8 +547,14 @@ impl World {
                 }
                 Phase::Running(_) => {
                     let range = random.index(self.day.ranges().len());
-                    let Some(slice) = self.day.next_slice(range) else { continue };
-                    let limit = if inject_faults { 1 + random.index(3) } else { 5 };
+                    let Some(slice) = self.day.next_slice(range) else {
+                        continue;
+                    };
+                    let limit = if inject_faults {
+                        1 + random.index(3)
+                    } else {
+                        5
+                    };
                     let work = self.compute(slice, limit);
                     match if inject_faults { random.below(10) } else { 9 } {
                         // Simulate a crash before commit, or a slow worker that is overtaken.
@@ -418,7 +570,8 @@ impl World {
                 Phase::TrialBalance => {
                     let of_day = self.of_day.get(&day).map_or(&[][..], Vec::as_slice);
                     let entries = of_day.iter().map(|at| &self.entries[*at].line.entry);
-                    self.closed.merge(&TrialBalance::of(&self.chart, entries).unwrap());
+                    self.closed
+                        .merge(&TrialBalance::of(&self.chart, entries).unwrap());
                     assert_eq!(self.day.close(&self.closed), Ok(day));
                     let before = self.closings.last().map_or(0, |closing| closing.1);
                     let last = of_day.last().map_or(0, |at| self.entries[*at].number);
@@ -442,7 +595,9 @@ impl World {
     }
 
     fn cuts(&self, step: Step, random: Option<&mut Random>) -> Vec<AccountNumber> {
-        let Some(random) = random else { return Vec::new() };
+        let Some(random) = random else {
+            return Vec::new();
+        };
         let all: Vec<_> = match step {
             Step::Loans => self.loans.keys().copied().collect(),
             Step::Deposits => self.deposits.keys().copied().collect(),
@@ -467,7 +622,10 @@ impl World {
             slice.after.is_none_or(|after| *account > after)
                 && slice.through.is_none_or(|through| *account <= through)
         };
-        let ledger = PostingRules { chart: &self.chart, mapping: &self.mapping };
+        let ledger = PostingRules {
+            chart: &self.chart,
+            mapping: &self.mapping,
+        };
         let (accounts, postings, computed) = match slice.step {
             Step::Loans => {
                 let rows: Vec<LoanRow> = self
@@ -478,11 +636,15 @@ impl World {
                     .take(limit)
                     .cloned()
                     .collect();
-                let sources: Vec<&AccountRef> =
-                    rows.iter().filter_map(|row| row.repaid_from.as_ref()).collect();
+                let sources: Vec<&AccountRef> = rows
+                    .iter()
+                    .filter_map(|row| row.repaid_from.as_ref())
+                    .collect();
                 let mut available = sources
                     .iter()
-                    .map(|account_ref| (account_ref.account, self.available(account_ref, slice.day)))
+                    .map(|account_ref| {
+                        (account_ref.account, self.available(account_ref, slice.day))
+                    })
                     .collect();
                 let read = sources
                     .iter()
@@ -493,35 +655,74 @@ impl World {
                     holidays: self.holidays_after(slice.day),
                     rates: &self.posted,
                 };
-                let result = close_day(slice.day, &rows, &mut available, reference, ledger).unwrap();
+                let result =
+                    close_day(slice.day, &rows, &mut available, reference, ledger).unwrap();
                 let accounts: Vec<_> = rows.iter().map(|row| row.account_ref.account).collect();
-                (accounts, result.postings, StateChanges::Loans { states: result.states, read })
+                (
+                    accounts,
+                    result.postings,
+                    StateChanges::Loans {
+                        states: result.states,
+                        read,
+                    },
+                )
             }
             Step::Deposits => {
-                let living = self.deposits.values().filter(|deposit| deposit.closed.is_none());
-                let chosen: Vec<&Deposit> =
-                    living.filter(|deposit| within(&deposit.account_ref.account)).take(limit).collect();
-                let rows: Vec<_> = chosen.iter().map(|deposit| self.row(deposit, slice.day)).collect();
+                let living = self
+                    .deposits
+                    .values()
+                    .filter(|deposit| deposit.closed.is_none());
+                let chosen: Vec<&Deposit> = living
+                    .filter(|deposit| within(&deposit.account_ref.account))
+                    .take(limit)
+                    .collect();
+                let rows: Vec<_> = chosen
+                    .iter()
+                    .map(|deposit| self.row(deposit, slice.day))
+                    .collect();
                 let result = accrue(slice.day, &rows, (&self.posted, &self.risk), ledger).unwrap();
-                let accounts: Vec<_> = chosen.iter().map(|deposit| deposit.account_ref.account).collect();
-                let read =
-                    chosen.iter().map(|deposit| (deposit.account_ref.account, deposit.version)).collect();
-                let through = if accounts.len() == limit { accounts.last().copied() } else { slice.through };
+                let accounts: Vec<_> = chosen
+                    .iter()
+                    .map(|deposit| deposit.account_ref.account)
+                    .collect();
+                let read = chosen
+                    .iter()
+                    .map(|deposit| (deposit.account_ref.account, deposit.version))
+                    .collect();
+                let through = if accounts.len() == limit {
+                    accounts.last().copied()
+                } else {
+                    slice.through
+                };
                 let time = self.time_slice(slice.day, slice.after, through);
                 let postings = result.postings.into_iter().chain(time.postings).collect();
-                let computed = StateChanges::Deposits { states: result.states, read, matured: time.matured };
+                let computed = StateChanges::Deposits {
+                    states: result.states,
+                    read,
+                    matured: time.matured,
+                };
                 (accounts, postings, computed)
             }
             // No-ops: overdrafts are unlimited, and the run is too short for dormancy.
-            Step::Receivables | Step::Dormancy => {
-                (Vec::new(), Vec::new(), StateChanges::Loans { states: Vec::new(), read: Vec::new() })
-            }
+            Step::Receivables | Step::Dormancy => (
+                Vec::new(),
+                Vec::new(),
+                StateChanges::Loans {
+                    states: Vec::new(),
+                    read: Vec::new(),
+                },
+            ),
         };
         let reached = match accounts.last() {
             Some(last) if accounts.len() == limit => SliceExtent::Account(*last),
             _ => SliceExtent::End,
         };
-        PendingSlice { slice, reached, postings, computed }
+        PendingSlice {
+            slice,
+            reached,
+            postings,
+            computed,
+        }
     }
 
     fn version(&self, account: AccountNumber) -> usize {
@@ -529,7 +730,9 @@ impl World {
     }
 
     fn available(&self, account_ref: &AccountRef, day: Date) -> i64 {
-        let then = self.balance(account_ref, |booked| booked.booked_on <= day && booked.value_on <= day);
+        let then = self.balance(account_ref, |booked| {
+            booked.booked_on <= day && booked.value_on <= day
+        });
         then.min(self.balance_now(account_ref))
     }
 
@@ -548,7 +751,11 @@ impl World {
         DepositRow {
             account_ref: deposit.account_ref.clone(),
             currency: Currency::CNY,
-            opening: Opening { on: deposit.opened, months: Some(6), carried_minor: 0 },
+            opening: Opening {
+                on: deposit.opened,
+                months: Some(6),
+                carried_minor: 0,
+            },
             terms,
             balance_minor,
             paid_to: deposit.paid_to.clone(),
@@ -568,20 +775,23 @@ impl World {
         let own = self
             .account_entries(account_ref.account, code)
             .filter(|booked| booked.booked_on <= day && !own_interest(booked));
-        own.map(|booked| Movement { value_date: booked.value_on, minor: credit(&booked.line.entry) })
-            .collect()
+        own.map(|booked| Movement {
+            value_date: booked.value_on,
+            minor: credit(&booked.line.entry),
+        })
+        .collect()
     }
 
     /// Commits a slice atomically.
     fn write(&mut self, work: PendingSlice) {
         // Model row locks optimistically: a concurrent write aborts the transaction.
         let conflict = match &work.computed {
-            StateChanges::Loans { read, .. } => {
-                read.iter().any(|(account, version)| self.version(*account) != *version)
-            }
-            StateChanges::Deposits { read, .. } => {
-                read.iter().any(|(account, version)| self.deposits[account].version != *version)
-            }
+            StateChanges::Loans { read, .. } => read
+                .iter()
+                .any(|(account, version)| self.version(*account) != *version),
+            StateChanges::Deposits { read, .. } => read
+                .iter()
+                .any(|(account, version)| self.deposits[account].version != *version),
         };
         if conflict && self.defect != Some(InjectedBug::StaleWritten) {
             self.lost += 1;
@@ -602,17 +812,27 @@ impl World {
             return;
         }
         match work.computed {
-            StateChanges::Deposits { states, matured, .. } => {
-                self.save(DepositSlice { states, postings: Vec::new() });
+            StateChanges::Deposits {
+                states, matured, ..
+            } => {
+                self.save(DepositSlice {
+                    states,
+                    postings: Vec::new(),
+                });
                 for (account, holding) in matured {
                     let on = work.slice.day.tomorrow().unwrap();
-                    self.time.get_mut(&account).unwrap().holdings.insert(on, holding);
+                    self.time
+                        .get_mut(&account)
+                        .unwrap()
+                        .holdings
+                        .insert(on, holding);
                 }
             }
             StateChanges::Loans { states, .. } => {
                 for (account, state) in states {
                     let stored = serde_json::to_string(&state).unwrap();
-                    self.loans.get_mut(&account).unwrap().row.state = serde_json::from_str(&stored).unwrap();
+                    self.loans.get_mut(&account).unwrap().row.state =
+                        serde_json::from_str(&stored).unwrap();
                 }
             }
         }
@@ -623,22 +843,43 @@ impl World {
     pub(crate) fn dump(&self) -> Vec<String> {
         let mut dump = Vec::new();
         dump.extend(
-            self.deposits.values().map(|deposit| format!("{:?} {:?}", deposit.account_ref, deposit.state)),
+            self.deposits
+                .values()
+                .map(|deposit| format!("{:?} {:?}", deposit.account_ref, deposit.state)),
         );
         dump.extend(
-            self.loans.values().map(|loan| format!("{:?} {:?}", loan.row.account_ref, loan.row.state)),
+            self.loans
+                .values()
+                .map(|loan| format!("{:?} {:?}", loan.row.account_ref, loan.row.state)),
         );
-        dump.extend(self.time.values().map(|time| format!("{:?} {:?}", time.account_ref, time.holdings)));
+        dump.extend(
+            self.time
+                .values()
+                .map(|time| format!("{:?} {:?}", time.account_ref, time.holdings)),
+        );
         let mut sums: BTreeMap<_, i64> = BTreeMap::new();
         for booked in &self.entries {
             let entry = &booked.line.entry;
             // Accruals are aggregated per slice, so only their sums are comparable.
-            let posting = if booked.kind == Kind::Accrual { "" } else { &booked.posting };
-            let key =
-                (posting.to_owned(), booked.line.account, booked.booked_on, booked.value_on, entry.code);
+            let posting = if booked.kind == Kind::Accrual {
+                ""
+            } else {
+                &booked.posting
+            };
+            let key = (
+                posting.to_owned(),
+                booked.line.account,
+                booked.booked_on,
+                booked.value_on,
+                entry.code,
+            );
             *sums.entry((key, entry.entity.clone())).or_default() += credit(entry);
         }
-        dump.extend(sums.iter().filter(|(_, sum)| **sum != 0).map(|line| format!("{line:?}")));
+        dump.extend(
+            sums.iter()
+                .filter(|(_, sum)| **sum != 0)
+                .map(|line| format!("{line:?}")),
+        );
         dump
     }
 }
