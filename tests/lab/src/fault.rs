@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use dujiang_api::{DcId, UnitId};
-use dujiang_devcluster::DataDir;
+use dujiang_install::DataDir;
 use dujiang_drill::faults::set_power;
 use dujiang_drill::processes::{self, Kind, Process};
 use dujiang_e2e::cluster::Cluster;

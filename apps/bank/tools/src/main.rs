@@ -13,7 +13,7 @@ use dujiang_bank_tools::verify::{self, JournalReport, Report, UnitSource};
 use dujiang_bank_tools::workload::{self, Mix};
 use dujiang_bank_tools::{load, losses, saturate};
 use dujiang_client::Client;
-use dujiang_devcluster::{Failure, parse_duration};
+use dujiang_install::{Failure, parse_duration};
 use dujiang_drill::environment::Environment;
 use dujiang_drill::journal;
 use dujiang_drill::summary::Summary;
@@ -141,7 +141,7 @@ impl Cli {
     async fn environment(&self) -> Result<Environment, Failure> {
         let Some(file) = self.identity.as_ref().filter(|_| !self.control.is_empty()) else {
             return Environment::open(
-                &dujiang_devcluster::data_dir::locate(self.data.as_deref())?,
+                &dujiang_install::data_dir::locate(self.data.as_deref())?,
                 &self.application,
             );
         };

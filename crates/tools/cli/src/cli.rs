@@ -6,7 +6,7 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _};
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 
 use crate::commands;
 use crate::context::{Context, Globals};

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::pin::{Pin, pin};
 
 use dujiang_client::Client;
-use dujiang_devcluster::data_dir::{is_installed_host, xdg_dir};
-use dujiang_devcluster::{Failure, RunState, operator_file};
+use dujiang_install::data_dir::{is_installed_host, xdg_dir};
+use dujiang_install::{Failure, RunState, operator_file};
 use dujiang_pki::Identity;
 use serde::de::DeserializeOwned;
 use tokio::runtime::Builder;
@@ -58,7 +58,7 @@ pub struct Context {
 impl Context {
     /// Resolves the data directory without creating it.
     pub fn new(globals: Globals) -> Result<Self, Failure> {
-        let data = dujiang_devcluster::data_dir::locate(globals.data.as_deref())?;
+        let data = dujiang_install::data_dir::locate(globals.data.as_deref())?;
         Ok(Self { data, globals })
     }
 

@@ -1,7 +1,7 @@
 //! Sends the deletion of one resource and prints its outcome.
 
 use dujiang_client::{Client, Method, Precondition, StatusCode};
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use serde_json::{Value, json};
 
 use crate::operations;

@@ -2,7 +2,7 @@
 
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_client::Client;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use serde_json::json;
 
 /// The operations of a pipeline that `is_wanted` selects, oldest first.

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_diskimage::{Level, Target};
 use dujiang_iaas::kinds::MachineType;
 use tempfile::TempDir;

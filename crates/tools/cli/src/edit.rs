@@ -3,7 +3,7 @@
 use dujiang_api::operation::OperationResponse;
 use dujiang_api::{Code, Kind, Object};
 use dujiang_client::{Client, Error, Precondition};
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use serde_json::{Value, json};
 
 use crate::output::{self, Format};

@@ -2,7 +2,7 @@
 
 use dujiang_api::rpo::ReplicationLag;
 pub use dujiang_api::validation::join;
-pub use dujiang_devcluster::parse_duration;
+pub use dujiang_install::parse_duration;
 use jiff::Timestamp;
 
 /// Parses `NAME=VALUE`.

@@ -5,8 +5,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use dujiang_client::Client;
-use dujiang_devcluster::Failure;
-use dujiang_devcluster::data_dir::xdg_dir;
+use dujiang_install::Failure;
+use dujiang_install::data_dir::xdg_dir;
 use dujiang_pki::{anonymous_http_client, plain_http_client};
 use dujiang_service::files;
 use jiff::Timestamp;

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use dujiang_api::operation::{Operation, OperationResponse, OperationSpec, OperationState, Params};
 use dujiang_client::{Client, Method};
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_release::operation::rollout_of;
 use serde::de::DeserializeOwned;
 

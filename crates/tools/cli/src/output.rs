@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::io::{self, IsTerminal, Write as _};
 
 use clap::builder::styling::{AnsiColor, Style};
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use serde::Serialize;
 
 /// The value of `--output`.

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use indicatif::{ProgressBar, ProgressStyle};
 
 const TICK_INTERVAL: Duration = Duration::from_millis(200);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use dujiang_api::operation::{OperationResponse, OperationSpec};
 use dujiang_api::{Code, Kind};
 use dujiang_client::{Client, Error, Method, Precondition};
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_iaas::billing::rating::Estimate;
 use serde_json::{Value, json};
 

@@ -2,7 +2,7 @@
 
 use dujiang_api::discovery::{Discovery, KindInfo};
 use dujiang_client::Client;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use serde::Serialize;
 use serde_json::Value;
 

@@ -1,7 +1,7 @@
 //! The CLI's borderless table style, on top of comfy-table.
 
 use comfy_table::{Color, ContentArrangement, presets};
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 
 use crate::output::{self, Paint};
 

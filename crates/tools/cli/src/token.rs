@@ -5,7 +5,7 @@ use std::io::{Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_pki::JoinToken;
 use dujiang_service::files;
 

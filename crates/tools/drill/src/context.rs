@@ -6,7 +6,7 @@ use dujiang_api::DcId;
 use dujiang_api::operation::Operation;
 use dujiang_api::status::Status;
 use dujiang_client::{Client, Method};
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use jiff::Timestamp;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::time::{Instant, sleep_until};

@@ -8,7 +8,7 @@ use dujiang_api::operation::Operation;
 use dujiang_api::platform::TimingProfile;
 use dujiang_api::status::Status;
 use dujiang_api::{DcId, UnitId};
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use nix::sys::signal::Signal;
 use tokio::time::Instant;
 

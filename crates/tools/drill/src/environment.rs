@@ -9,7 +9,7 @@ use dujiang_api::hooks::HooksSpec;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::units_file::UnitsFile;
 use dujiang_api::{DcId, Slot, SlotRange, UnitId};
-use dujiang_devcluster::{Failure, RunState};
+use dujiang_install::{Failure, RunState};
 use dujiang_pki::{
     CaDirectory, Connector, Keyring, anonymous_http_client, ca_file, read_token_file,
 };

@@ -10,7 +10,7 @@ use dujiang_api::UnitId;
 use dujiang_api::drill::Drill;
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_client::Client;
-use dujiang_devcluster::{Failure, current_user};
+use dujiang_install::{Failure, current_user};
 use dujiang_evidence::{
     Digest, Envelope, EvidenceList, FORMAT, Hasher, Kind, Load, Outcome, PublicKey, Report,
     Verification, html,

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use dujiang_api::DcId;
-use dujiang_devcluster::DataDir;
+use dujiang_install::DataDir;
 use dujiang_service::files;
 use nix::sys::signal::Signal;
 

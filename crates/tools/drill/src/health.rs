@@ -9,7 +9,7 @@ use dujiang_api::status::{Status, UnitView};
 use dujiang_api::unit::Phase;
 use dujiang_api::{DcId, UnitId};
 use dujiang_client::{Client, Method};
-use dujiang_devcluster::{Failure, RunState, operator_file};
+use dujiang_install::{Failure, RunState, operator_file};
 use dujiang_pki::Identity;
 use tokio::time::{Instant, sleep};
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use dujiang_api::AppId;
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};

@@ -11,7 +11,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use dujiang_api::{DcId, UnitId};
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_service::lock;
 use jiff::Timestamp;
 use nix::time::ClockId;

@@ -30,7 +30,7 @@ mod workflow;
 pub mod write_gap;
 
 pub use dujiang_agent::processes;
-pub use dujiang_devcluster::Failure;
+pub use dujiang_install::Failure;
 pub use evidence::export_report;
 pub use hook::smoke_test;
 pub use operation::{execute, request_and_run};

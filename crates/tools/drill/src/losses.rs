@@ -11,7 +11,7 @@ use dujiang_api::loss::{ID_PREFIX, LossManifest, ResponseRecord, UnitLosses};
 use dujiang_api::protocol::client_key;
 use dujiang_api::unit::UnverifiedInterval;
 use dujiang_client::{Client, Method};
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use serde::Serialize;
 
 use crate::environment::{Environment, subdirs};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use dujiang_api::operation::{Operation, OperationState};
 use dujiang_api::status::Status;
 use dujiang_api::{DcId, UnitId};
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use tokio::time::{Instant, sleep};
 
 use crate::context::{DrillContext, WAIT_TIMEOUT};

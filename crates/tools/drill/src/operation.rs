@@ -6,7 +6,7 @@ use std::time::Duration;
 use dujiang_api::drill::Drill;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_client::{Client, Method};
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use jiff::Timestamp;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;

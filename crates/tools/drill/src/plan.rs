@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dujiang_api::{DcId, RegionId, UnitId};
 use dujiang_client::Client;
-use dujiang_devcluster::{Failure, parse_duration};
+use dujiang_install::{Failure, parse_duration};
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 

@@ -9,7 +9,7 @@ use dujiang_api::readiness::{
 };
 use dujiang_api::{DcId, UnitId};
 use dujiang_client::Client;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_evidence::{Report, Verdict};
 use dujiang_unit::readiness::{check_certificates, check_test_promotion};
 use jiff::Timestamp;

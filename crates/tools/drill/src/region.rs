@@ -9,7 +9,7 @@ use dujiang_api::platform::DataCenterSpec;
 use dujiang_api::status::Status;
 use dujiang_api::{DcId, RegionId, UnitId};
 use dujiang_client::{Client, Method};
-use dujiang_devcluster::{DataDir, Failure};
+use dujiang_install::{DataDir, Failure};
 use tokio::time::{Instant, sleep};
 
 use crate::context::{DrillContext, RECOVERY_TIMEOUT, WAIT_TIMEOUT, cancelled_early};

@@ -11,7 +11,7 @@ use dujiang_api::host::HostSpec;
 use dujiang_api::platform::{Application, ApplicationSpec, DataCenterSpec};
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_client::Client;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_pki::{Bundle, READ_ONLY_DATABASE_ROLE, SigningRequest, read_token_file};
 
 use crate::environment::{

@@ -7,7 +7,7 @@ use std::time::Duration;
 use dujiang_api::drill::{Drill, DrillTarget};
 use dujiang_api::{DcId, RegionId, UnitId};
 use dujiang_client::Client;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use dujiang_api::{DcId, UnitId};
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use hdrhistogram::Histogram;
 use serde::Serialize;
 

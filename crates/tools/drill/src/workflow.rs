@@ -9,7 +9,7 @@ use std::time::Duration;
 use dujiang_api::drill::Drill;
 use dujiang_api::operation::{Operation, OperationSpec, Params as _, Target};
 use dujiang_client::Client;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_workflow::{Driver, Progress, Step, drive};
 use jiff::Timestamp;
 use tokio::time::{Instant, sleep};

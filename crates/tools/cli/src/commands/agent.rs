@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use dujiang_agent::Options;
 use dujiang_api::DcId;
-use dujiang_devcluster::{Failure, install};
+use dujiang_install::{Failure, host};
 use dujiang_service::logging;
 
 use crate::context::{Context, shutdown_signal};
@@ -50,7 +50,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     logging::abort_on_panic();
     let Some(dc) = args.dc.clone() else {
         return context.block_on_threads(THREADS, async {
-            install::run_agent(context.data(), shutdown_signal()?).await
+            host::run_agent(context.data(), shutdown_signal()?).await
         });
     };
     let (control, identity) = (context.required_controls()?, context.required_identity()?);

@@ -7,7 +7,7 @@ use data_encoding::HEXLOWER;
 use dujiang_api::publication::{ApiSpec, PublicationZone, SubscriptionSpec};
 use dujiang_api::{AppId, Kind as _};
 use dujiang_client::{Client, Precondition};
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};

@@ -1,6 +1,6 @@
 //! `dujiang api-resources`: lists the resource kinds that the API server supports.
 
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 
 use crate::context::Context;
 use crate::resources::{ResourceFormat, discover};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dujiang_api::AppId;
 use dujiang_api::auth::{AppToken, AppTokenRequest};
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 
 use crate::context::Context;
 use crate::format::{parse_duration, parse_pair};

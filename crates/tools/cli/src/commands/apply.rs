@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use dujiang_api::Code;
 use dujiang_client::{Client, Error, Precondition};
-use dujiang_devcluster::manifest::{Checks, Manifest};
-use dujiang_devcluster::{Failure, validate_batch};
+use dujiang_install::manifest::{Checks, Manifest};
+use dujiang_install::{Failure, validate_batch};
 use serde_json::{Value, json};
 
 use crate::context::Context;

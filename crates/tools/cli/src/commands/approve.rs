@@ -1,7 +1,7 @@
 //! `dujiang approve`: the second person's step in a four-eyes approval.
 
 use dujiang_api::operation::Operation;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 
 use crate::context::Context;
 use crate::operations::OperationArgs;

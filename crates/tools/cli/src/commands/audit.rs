@@ -8,7 +8,7 @@ use dujiang_access::api::AuditPage;
 use dujiang_access::audit::{DONE, Entry, Head};
 use dujiang_access::cef;
 use dujiang_client::Method;
-use dujiang_devcluster::{Failure, VERSION};
+use dujiang_install::{Failure, VERSION};
 use dujiang_service::files;
 use serde_json::json;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dujiang_client::{Client, Method, Request};
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_iaas::billing::rating::CostReport;
 use dujiang_iaas::kinds::TenantSpec;
 use dujiang_iaas::money::Decimal;

@@ -1,7 +1,7 @@
 //! `dujiang config`: changes an application's configuration, and rolls it back.
 
 use dujiang_api::settings::ConfigSpec;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 
 use crate::context::Context;
 use crate::edit::{self, edit, existing};

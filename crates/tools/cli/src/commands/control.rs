@@ -9,8 +9,8 @@ use dujiang_api::DcId;
 use dujiang_api::protocol::Secret;
 use dujiang_apiserver::{Options, Trust};
 use dujiang_delivery::ArtifactStore;
-use dujiang_devcluster::data_dir::{ACCESS_FILE, OIDC_FILE, REDB_FILE};
-use dujiang_devcluster::{Failure, evidence_key, install};
+use dujiang_install::data_dir::{ACCESS_FILE, OIDC_FILE, REDB_FILE};
+use dujiang_install::{Failure, evidence_key, host};
 use dujiang_failover::Signing;
 use dujiang_pki::{CaDirectory, Identity, Role, SpiffeId};
 use dujiang_service::logging;
@@ -99,7 +99,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         args,
         context,
         Secret(secret.trim().to_owned()),
-        install::control_files(context.data())?,
+        host::control_files(context.data())?,
     )
     .map_err(|e| Failure::because("cannot load the platform CA", &e))?;
     let platform = trust.ca.platform().to_string();

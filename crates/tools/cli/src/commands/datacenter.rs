@@ -6,7 +6,7 @@ use dujiang_api::operation::{Drain, DrainResult, Undrain};
 use dujiang_api::status::Status;
 use dujiang_api::{DcId, Revision};
 use dujiang_client::Client;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 
 use crate::context::Context;
 use crate::operations::run_inline;

@@ -1,6 +1,6 @@
 //! `dujiang delete`: deletes resources of any kind by name or label selector.
 
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 
 use crate::context::Context;
 use crate::deletion::{DeleteOptions, delete};

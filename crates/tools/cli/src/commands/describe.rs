@@ -1,6 +1,6 @@
 //! `dujiang describe`: prints resources of any kind in detail, with conditions and events as tables.
 
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use serde_json::Value;
 
 use crate::context::Context;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use serde_json::Value;
 
 use super::apply;

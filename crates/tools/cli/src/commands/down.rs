@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use dujiang_devcluster::{DataDir, Failure, supervisor};
+use dujiang_install::{DataDir, Failure, supervisor};
 use serde_json::json;
 
 use crate::context::Context;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dujiang_api::Kind as _;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_iaas::allocation::Quota;
 use dujiang_iaas::kinds::{EnvironmentSpec, MachineSpec};
 use jiff::Timestamp;

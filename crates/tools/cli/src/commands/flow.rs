@@ -1,7 +1,7 @@
 //! `dujiang flow check`: explains whether the flow policy allows a connection.
 
 use dujiang_client::Method;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_iaas::flow::FlowVerdict;
 
 use crate::context::Context;

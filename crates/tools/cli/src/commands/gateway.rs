@@ -7,7 +7,7 @@ use std::str::FromStr;
 
 use dujiang_api::HostId;
 use dujiang_api::loss::RESPONSES_FILE;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_gateway::{AccessLog, Options};
 use dujiang_service::logging;
 

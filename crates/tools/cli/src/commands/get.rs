@@ -6,7 +6,7 @@ use std::time::Duration;
 use dujiang_api::discovery::KindInfo;
 use dujiang_api::resource::{Deleted, ResourceList};
 use dujiang_client::{Client, Event, Method};
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 

@@ -6,7 +6,7 @@ use dujiang_api::host::{HostCapacity, HostSpec};
 use dujiang_api::operation::{CordonHost, DrainHost, OperationSpec, UncordonHost};
 use dujiang_api::{DcId, HostId, Kind as _};
 use dujiang_client::Precondition;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use serde_json::json;
 
 use crate::context::Context;

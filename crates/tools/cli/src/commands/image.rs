@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_iaas::kinds::{ImageSpec, PoolSpec};
 
 use crate::context::Context;

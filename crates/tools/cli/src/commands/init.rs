@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use dujiang_api::HostId;
-use dujiang_devcluster::data_dir::DataDir;
-use dujiang_devcluster::{Failure, install};
+use dujiang_install::data_dir::DataDir;
+use dujiang_install::{Failure, host};
 use serde_json::json;
 
 use crate::context::Context;
@@ -48,7 +48,7 @@ pub fn run(
         DataDir::import_secret(context.data(), file)?;
     }
     let progress = Progress::new();
-    let (manifest, first_user) = context.block_on(install::init(
+    let (manifest, first_user) = context.block_on(host::init(
         file,
         host,
         context.data(),

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use dujiang_devcluster::{Failure, install};
+use dujiang_install::{Failure, host};
 use serde_json::json;
 
 use crate::context::Context;
@@ -44,7 +44,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         .map(absolute)
         .transpose()?;
     let service = args.options.service();
-    let host = context.block_on(install::join(
+    let host = context.block_on(host::join(
         &token,
         &control,
         certificate,

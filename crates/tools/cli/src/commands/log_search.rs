@@ -1,7 +1,7 @@
 //! Searches the logs of all data centers through the API, for `dujiang logs`.
 
 use dujiang_client::{Client, Method, Request};
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_logs::{Line, Page};
 use jiff::Timestamp;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use dujiang_access::api::{AccessTokenRequest, AccessTokenResponse, Session};
 use dujiang_api::Code;
 use dujiang_client::{Client, Method};
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use jiff::Timestamp;
 use reqwest::Url;
 use serde_json::json;

@@ -1,7 +1,7 @@
 //! `dujiang logout`: revokes and deletes the CLI's access token.
 
 use dujiang_client::Method;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 
 use crate::context::Context;
 use crate::login::Login;

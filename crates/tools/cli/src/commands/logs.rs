@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dujiang_api::DcId;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use serde::Serialize;
 
 use super::log_search::{self, Search};
@@ -172,7 +172,7 @@ fn logs_in(dir: &Path, dc: Option<&str>) -> Vec<LogFile> {
 }
 
 fn entries(dir: &Path) -> Vec<PathBuf> {
-    let mut paths: Vec<PathBuf> = dujiang_devcluster::data_dir::children(dir).collect();
+    let mut paths: Vec<PathBuf> = dujiang_install::data_dir::children(dir).collect();
     paths.sort();
     paths
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dujiang_api::Kind as _;
 use dujiang_client::{Client, Method};
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_iaas::kinds::{FlavorSpec, MachineSpec, MachineType, Power};
 use dujiang_iaas::requests::{ExecRequest, ExecResponse};
 

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use dujiang_devcluster::Failure;
-use dujiang_devcluster::manifest::{Checks, Manifest};
+use dujiang_install::Failure;
+use dujiang_install::manifest::{Checks, Manifest};
 use serde_json::json;
 
 use crate::context::Context;

@@ -2,7 +2,7 @@
 
 use dujiang_api::operation::{Move, OperationSpec};
 use dujiang_api::{DcId, UnitId};
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 
 use crate::context::Context;
 use crate::operations::{self, StartOptions};

@@ -2,7 +2,7 @@
 
 use dujiang_api::OperationId;
 use dujiang_api::operation::{OperationSpec, Target};
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use serde_json::Value;
 
 use crate::context::Context;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_pki::{CaDirectory, Error, SpiffeId};
 use serde_json::json;
 

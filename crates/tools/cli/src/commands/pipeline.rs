@@ -7,7 +7,7 @@ use dujiang_api::AppId;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_client::Client;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_release::build::BuildLog;
 use dujiang_release::dora::DeliveryMetrics;
 use dujiang_release::operation::{RunPipeline, rollout_of};

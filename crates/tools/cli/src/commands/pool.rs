@@ -2,7 +2,7 @@
 
 use dujiang_api::operation::OperationSpec;
 use dujiang_client::Method;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_iaas::requests::{DrainMember, UndrainMember};
 
 use crate::context::Context;

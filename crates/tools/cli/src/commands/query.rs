@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dujiang_client::{Client, Method};
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::Value;

@@ -1,6 +1,6 @@
 //! `dujiang reject`: rejects or withdraws an operation that awaits approval.
 
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 
 use crate::context::Context;
 use crate::operations::OperationArgs;

@@ -8,7 +8,7 @@ use dujiang_api::operation::OperationSpec;
 use dujiang_api::validation::join;
 use dujiang_artifact::{BuildOutputs, Metadata, pack};
 use dujiang_client::Method;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_release::operation::{Promote, PromoteInEmergency};
 use dujiang_release::release::{Provenance, Release, ReleaseSpec};
 use serde_json::json;

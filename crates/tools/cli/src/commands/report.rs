@@ -6,7 +6,7 @@ use dujiang_api::AppId;
 use dujiang_api::app_report::{AppReport, ReportStatus};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_client::Method;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 
 use crate::context::Context;
 use crate::format::parse_pair;

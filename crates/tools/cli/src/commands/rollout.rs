@@ -4,7 +4,7 @@ use dujiang_api::AppId;
 use dujiang_api::canary::{HEADER_PREVIEW, TrackSample};
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_client::Client;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_release::operation::{LiftHold, RollBackRelease, RolloutProgress, rollout_of};
 use dujiang_release::pipeline::PipelineSpec;
 

@@ -1,6 +1,6 @@
 //! `dujiang runner`: entry point of a pipeline run on a host.
 
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 
 use crate::context::Context;
 

@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal as _};
 
 use dujiang_api::settings::SecretSpec;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 
 use crate::context::Context;
 use crate::edit::{self, edit};

@@ -5,7 +5,7 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::path::PathBuf;
 
 use dujiang_api::instances::ENV_TEMPLATE;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_service::{files, logging};
 use dujiang_sidecar::{Launch, Options, Sandbox};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dujiang_api::telemetry::SLO_WINDOW_DAYS;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use serde::Serialize;
 
 use super::query::{Labels, instant};

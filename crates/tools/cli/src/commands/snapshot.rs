@@ -1,7 +1,7 @@
 //! `dujiang snapshot`: takes and restores snapshots of machines and volumes.
 
 use dujiang_api::operation::OperationSpec;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_iaas::kinds::SnapshotSpec;
 use dujiang_iaas::requests::RestoreSnapshot;
 

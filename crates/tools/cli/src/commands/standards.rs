@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dujiang_api::Kind;
 use dujiang_client::{Client, Method};
-use dujiang_devcluster::{Failure, parse_duration};
+use dujiang_install::{Failure, parse_duration};
 use dujiang_standards::scorecard::Scorecard;
 use dujiang_standards::{
     Enforcement, Finding, Level, Rulebook, SourceOptions, StandardSpec, TenantStandardSpec,

@@ -10,7 +10,7 @@ use dujiang_api::status::{ReplicaView, Status, UnitView};
 use dujiang_api::unit::PLACED;
 use dujiang_api::unit::{Durability, Phase};
 use dujiang_api::{ConditionStatus, DcId};
-use dujiang_devcluster::{DataDir, Failure};
+use dujiang_install::{DataDir, Failure};
 use dujiang_service::process::Record;
 use dujiang_service::{files, proc};
 use jiff::{SignedDuration, Timestamp};

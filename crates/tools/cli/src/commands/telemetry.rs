@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use dujiang_api::DcId;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_service::logging;
 use dujiang_telemetry::{LONG_TERM_INTERVAL, Options};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use dujiang_api::HostId;
 use dujiang_api::join::{JoinToken, JoinTokenList, JoinTokenRequest, JoinTokenResponse};
 use dujiang_client::{Client, Method};
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_pki::{Bundle, SigningRequest};
 use jiff::Timestamp;
 use serde_json::json;

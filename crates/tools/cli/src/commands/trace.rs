@@ -1,7 +1,7 @@
 //! `dujiang trace`: prints a distributed trace as a waterfall, or lists the slowest traces.
 
 use dujiang_client::Method;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_logs::{Line, Page, Span};
 use jiff::{SignedDuration, Timestamp};
 

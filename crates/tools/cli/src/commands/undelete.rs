@@ -1,7 +1,7 @@
 //! `dujiang undelete`: cancels a deletion within its retention period.
 
 use dujiang_api::operation::OperationSpec;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_iaas::requests::Undelete;
 
 use crate::context::Context;

@@ -6,7 +6,7 @@ use dujiang_access::Grant;
 use dujiang_access::api::{User, UserList, UserRequest};
 use dujiang_api::operation::OperationResponse;
 use dujiang_client::{Client, Method, Precondition};
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use serde::Deserialize;
 
 use crate::commands::user_token;

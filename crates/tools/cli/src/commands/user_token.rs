@@ -6,7 +6,7 @@ use std::time::Duration;
 use dujiang_access::Grant;
 use dujiang_access::api::{AccessTokenList, AccessTokenRequest, AccessTokenResponse};
 use dujiang_client::{Client, Method};
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 
 use crate::format::{join, parse_duration};
 use crate::output::{self, Format};

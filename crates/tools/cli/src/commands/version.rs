@@ -1,6 +1,6 @@
 //! `dujiang version`: prints the version of this binary.
 
-use dujiang_devcluster::{Failure, VERSION};
+use dujiang_install::{Failure, VERSION};
 
 use crate::context::Context;
 use crate::output::{self, Format};

@@ -1,6 +1,6 @@
 //! `dujiang volume`: creates, attaches, detaches and grows volumes.
 
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_iaas::kinds::{Attachment, VolumeSpec};
 
 use crate::context::Context;

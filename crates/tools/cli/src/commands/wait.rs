@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use serde_json::Value;
 
 use crate::context::Context;

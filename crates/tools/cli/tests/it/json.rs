@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use dujiang_api::{Code, Problem};
-use dujiang_devcluster::DataDir;
+use dujiang_install::DataDir;
 use dujiang_pki::testing::TestCa;
 use dujiang_pki::{Acceptor, AllowedPeers, Role};
 use serde_json::{Value, json};

@@ -5,7 +5,7 @@ use std::path::Path;
 use dujiang_api::bindings::{BINDINGS_FILE, CONFIG_FILE, LocalBindings, SECRETS_FILE};
 use dujiang_api::database_access::DatabaseCredentialsRequest;
 use dujiang_client::Client;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_pki::{Bundle, Identity, SigningRequest};
 use dujiang_release::project::Project;
 use dujiang_sidecar::{Launch, Options};

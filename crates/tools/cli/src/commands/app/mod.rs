@@ -11,7 +11,7 @@ use dujiang_api::platform::{Application, ApplicationSpec, DataCenterSpec};
 use dujiang_api::unit::{Phase, UnitSpec};
 use dujiang_api::{AppId, ConditionStatus, Resource};
 use dujiang_client::Client;
-use dujiang_devcluster::{Failure, parse_duration};
+use dujiang_install::{Failure, parse_duration};
 use dujiang_release::project::{PROJECT_FILE, Project, initial_spec, with_fields};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use dujiang_api::AppId;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_release::project::{PROJECT_FILE, Project};
 use dujiang_service::files;
 use serde_json::{Map, Value};

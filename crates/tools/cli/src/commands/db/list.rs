@@ -8,7 +8,7 @@ use dujiang_api::validation::join;
 use dujiang_client::Method;
 use dujiang_database::report::{BackupStatus, DatabaseSession, DatabaseView};
 use dujiang_database::series::{BackupType, Series, describe_windows};
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 

@@ -8,7 +8,7 @@ use dujiang_api::validation::join;
 use dujiang_api::{AppId, UnitId};
 use dujiang_database::operation::{FleetJob, MigrationPlan};
 use dujiang_database::schema::SchemaDrift;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 
 use super::list::{get, or_dash};
 use super::selection::Selection;

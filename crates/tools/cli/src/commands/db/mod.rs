@@ -13,7 +13,7 @@ use dujiang_api::operation::OperationSpec;
 use dujiang_database::operation::{
     CancelSession, DatabaseChange, DeleteCopy, FleetJob, GrantWriteAccess,
 };
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 
 use self::list::UnitArgs;
 use self::selection::Selection;

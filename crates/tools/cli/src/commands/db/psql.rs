@@ -7,7 +7,7 @@ use dujiang_api::host::HostSpec;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::{DcId, UnitId};
 use dujiang_client::Client;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_pki::{Bundle, DBA_DATABASE_ROLE, READ_ONLY_DATABASE_ROLE, SigningRequest};
 use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};

@@ -8,7 +8,7 @@ use dujiang_api::report::ReplicaState;
 use dujiang_api::status::Status;
 use dujiang_api::{DcId, UnitId};
 use dujiang_client::Client;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use serde_json::json;
 
 use crate::context::Context;

@@ -6,7 +6,7 @@ use dujiang_client::Method;
 use dujiang_database::command::{CopyEndpoint, OpenCopyRequest};
 use dujiang_database::operation::{ActivateCopy, RestoreDatabase};
 use dujiang_database::series::RecoveryTarget;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use jiff::Timestamp;
 
 use super::list::AGENT_TIMEOUT;

@@ -3,7 +3,7 @@
 use dujiang_api::UnitId;
 use dujiang_api::operation::OperationSpec;
 use dujiang_database::operation::{FleetJob, UpgradeDatabase};
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 
 use super::list;
 use super::selection::Selection;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use dujiang_api::{DcId, OperationId, RegionId, UnitId};
-use dujiang_devcluster::{Failure, parse_duration};
+use dujiang_install::{Failure, parse_duration};
 use dujiang_drill::lock::{request_stop, run_exclusive};
 use dujiang_drill::plan::Plan;
 use dujiang_drill::{LoadSpec, Options, Scenario, readiness};

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use dujiang_api::DcId;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_drill::Report;
 use dujiang_drill::plan::{Plan, StepResult};
 use dujiang_drill::readiness::{Candidate, ReadinessReport};

@@ -6,7 +6,7 @@ mod verify;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use dujiang_devcluster::{Failure, evidence_key};
+use dujiang_install::{Failure, evidence_key};
 use dujiang_drill::export_report;
 use dujiang_evidence::{Envelope, EvidenceList, html};
 use dujiang_service::files;

@@ -1,6 +1,6 @@
 //! Renders evidence reports as terminal text.
 
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_evidence::{EvidenceSummary, Outcome, Report};
 
 use crate::format::rounded;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use dujiang_api::error;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_evidence::{Envelope, PublicKey, Report, chain, html};
 use serde::Serialize;
 

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_mainframe::{
     CodePage, Codec, DecodeObserver, Framing, Layout, OutputFormat, Reject, StreamError, Totals,
     decode, encode,

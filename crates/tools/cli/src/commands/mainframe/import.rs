@@ -7,7 +7,7 @@ use dujiang_api::auth::AppToken;
 use dujiang_api::import::ImportState;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_client::Client;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_drill::environment::{Environment, Secret};
 use dujiang_iaas::kinds::ExternalSystemSpec;
 use dujiang_migration::{

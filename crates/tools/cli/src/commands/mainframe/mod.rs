@@ -5,7 +5,7 @@ mod import;
 mod report;
 mod wave;
 
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 
 use crate::context::Context;
 

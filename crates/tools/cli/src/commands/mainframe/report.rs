@@ -5,7 +5,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use dujiang_client::Client;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_evidence::{Digest, FORMAT, Kind, Outcome, Report, SignatureAlgorithm};
 use dujiang_migration::{Break, Error, LoadReport, Observer, Reconciliation, Rejection};
 use jiff::Timestamp;

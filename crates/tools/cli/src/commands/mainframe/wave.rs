@@ -6,7 +6,7 @@ use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_api::resource::API_VERSION;
 use dujiang_api::{AppId, Kind as _};
 use dujiang_client::Method;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_migration::Mapping;
 use dujiang_waves::{FallBack, MigrateWave, WaveProgress, WaveSpec};
 use serde_json::{Value, json};

@@ -2,7 +2,7 @@
 
 use dujiang_api::UnitId;
 use dujiang_api::unit::UnitSpec;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 use dujiang_drill::environment::Environment;
 use dujiang_drill::losses::LossReport;
 

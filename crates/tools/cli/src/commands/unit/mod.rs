@@ -5,7 +5,7 @@ mod losses;
 use dujiang_api::operation::{AllowFailover, ForcePromote, OperationSpec, SuspendSync};
 use dujiang_api::{DcId, SlotRange, UnitId};
 use dujiang_database::operation::SplitUnit;
-use dujiang_devcluster::Failure;
+use dujiang_install::Failure;
 
 use crate::context::Context;
 use crate::operations::{self, StartOptions};

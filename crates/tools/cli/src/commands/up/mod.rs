@@ -8,12 +8,12 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use dujiang_devcluster::data_dir::{DataDir, MANIFEST_FILE, SUPERVISOR_LOG};
-use dujiang_devcluster::manifest::Manifest;
-use dujiang_devcluster::supervisor::{
+use dujiang_install::data_dir::{DataDir, MANIFEST_FILE, SUPERVISOR_LOG};
+use dujiang_install::manifest::Manifest;
+use dujiang_install::supervisor::{
     Options, Reporter as _, STOPPING, Supervisor, first_user, readiness,
 };
-use dujiang_devcluster::{Failure, RunState, VERSION};
+use dujiang_install::{Failure, RunState, VERSION};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::report::{Message, Output, Summary};

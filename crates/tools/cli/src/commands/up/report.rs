@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use dujiang_api::status::Status;
 use dujiang_client::Client;
-use dujiang_devcluster::Failure;
-use dujiang_devcluster::supervisor::Reporter;
-use dujiang_devcluster::supervisor::first_user::{FirstUser, PASSWORD_HINT};
+use dujiang_install::Failure;
+use dujiang_install::supervisor::Reporter;
+use dujiang_install::supervisor::first_user::{FirstUser, PASSWORD_HINT};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::{Deserialize, Serialize};
 

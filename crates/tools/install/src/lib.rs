@@ -7,7 +7,7 @@ mod duration;
 pub mod evidence_key;
 mod failure;
 mod identities;
-pub mod install;
+pub mod host;
 pub mod manifest;
 mod os_user;
 pub mod processes;
